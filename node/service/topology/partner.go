@@ -101,15 +101,8 @@ func (r placementRequest) afterSeed(node string) placementRequest {
 	return r
 }
 
-// moveReplica seeds a node and makes it the guest's partner. A running guest then resyncs by itself.
+// moveReplica seeds a node and makes it the guest's partner. The guest's replication, or the stoppedWatcher, completes the replica.
 func (t *grown) moveReplica(ctx context.Context, g *guest.Guest, node, cause string) error {
-	if err := t.seedAndChangePartner(ctx, g, node, cause); err != nil {
-		return err
-	}
-	return t.completeStoppedReplica(ctx, g)
-}
-
-func (t *grown) seedAndChangePartner(ctx context.Context, g *guest.Guest, node, cause string) error {
 	yielding, move, err := g.AdmitAtOnce(ctx, moveAttempt, operation.Record{Kind: operation.MoveReplica, Destination: node}, operation.MoveReplica.Uses())
 	if err != nil {
 		return err

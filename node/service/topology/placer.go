@@ -116,18 +116,15 @@ func (p *placer) placeAll(ctx context.Context, roster *records.Roster) {
 	for _, g := range owned {
 		now, err := g.State(), failures[g.ID]
 		only, cause, isUrgent := p.reasonToMove(g, roster)
-		isSeeded, isIncomplete := needsSeed(now), cause == "" && hasIncompleteReplica(now) && p.Peers.Silence(now.Partner()) == 0
+		isSeeded := needsSeed(now)
 		mayCopy := syncing+seeding < maxFirstSyncs && !p.isBackingOff(g.ID, only) // an unprotected guest does not wait for seeds, but they wait for it
-		unplaced[g.Name()] = cause != "" || isIncomplete || p.moves[g.ID] != nil
+		unplaced[g.Name()] = cause != "" || p.moves[g.ID] != nil
 		switch move := p.moves[g.ID]; {
 		case move != nil:
 			if move.isObsolete(now, only, cause, p.Peers.Silence(move.to) > 0) {
 				move.cancel()
 			}
 		case time.Since(p.triedAt[g.ID]) < placementRetryDelay || g.IsMigrating():
-		case isIncomplete && mayCopy:
-			p.startInBackground(ctx, g, now.Partner(), func(ctx context.Context) error { return p.grown.completeStoppedReplica(ctx, g) })
-			seeding++
 		case cause == "" || !isUrgent && p.grown.isCatchingUp(now):
 		case isSeeded && mayCopy:
 			if err = p.startMove(ctx, g, only, cause); err == nil {
@@ -141,11 +138,8 @@ func (p *placer) placeAll(ctx context.Context, roster *records.Roster) {
 				syncing++
 			}
 		}
-		if isIncomplete {
-			cause, isUrgent = "its present one is incomplete", true
-		}
 		isRequested := only != "" && only == g.Spec().Protection.ReplicaOn
-		if err != nil && ctx.Err() == nil && cause != "" && (isUrgent && (g.ShouldRun() || isSeeded) || isRequested && isSeeded) {
+		if err != nil && ctx.Err() == nil && cause != "" && (isUrgent || isRequested && isSeeded) {
 			p.Alarms.RaiseOrClear(alarmUnplaced, g.Name(), true,
 				fmt.Sprintf("%s needs a new replica, because %s, but cannot get one: %s", g.Name(), cause, api.AsError(err).Message))
 		}
@@ -216,7 +210,7 @@ func (p *placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cau
 	}
 	switch {
 	case now.Record().Migration != nil:
-	case roster.Has(partner) && !now.IsRunning() && !needsSeed(now): // it would fill a new replica only at its next start
+	case roster.Has(partner) && !now.IsRunning() && !now.IsStoppedAndIdle(): // it is starting, stopping or being copied
 	case isProtected && wanted != partner && isAvailable(wanted) && (roster.Has(partner) && p.Peers.Silence(partner) == 0 || fits(wanted)):
 		return wanted, "its spec has replica_on " + wanted, false
 	case !roster.Has(partner):
@@ -285,7 +279,7 @@ func (p *placer) updateEntry(ctx context.Context, g *guest.Guest, failure *error
 // that a seed that cannot be completed does not occupy that node's pool for good.
 const maxMoveBackoff = time.Hour
 
-// replicaMove is one such copy.
+// replicaMove is the copy of a replica to another node.
 type replicaMove struct {
 	name     string // of the guest
 	from, to string
@@ -297,7 +291,7 @@ type replicaMove struct {
 // isObsolete reports whether a seed has lost its reason, given the results of reasonToMove. A silent
 // destination is left to the seed's own timeout, because its agent may only be restarting.
 func (m *replicaMove) isObsolete(now state.State, only, cause string, isDestinationSilent bool) bool {
-	return now.Partner() == m.from && m.from != m.to && !isDestinationSilent && (cause == "" || only != "" && only != m.to)
+	return now.Partner() == m.from && !isDestinationSilent && (cause == "" || only != "" && only != m.to)
 }
 
 // failedMove delays the next copy, which may have to read all disks again.
@@ -335,18 +329,14 @@ func (p *placer) startMove(ctx context.Context, g *guest.Guest, only, cause stri
 			choice.Host = node
 		}
 	}
-	p.startInBackground(ctx, g, choice.Host, func(ctx context.Context) error { return p.grown.moveReplica(ctx, g, choice.Host, cause) })
-	return nil
-}
-
-func (p *placer) startInBackground(ctx context.Context, g *guest.Guest, to string, copy func(context.Context) error) {
 	ctx, cancel := context.WithCancel(ctx)
-	move := &replicaMove{name: g.Name(), from: g.State().Partner(), to: to, began: time.Now(), cancel: cancel, result: make(chan error, 1)}
+	move := &replicaMove{name: g.Name(), from: g.State().Partner(), to: choice.Host, began: time.Now(), cancel: cancel, result: make(chan error, 1)}
 	p.moves[g.ID] = move
 	go func() {
 		defer cancel()
-		move.result <- copy(ctx)
+		move.result <- p.grown.moveReplica(ctx, g, move.to, cause)
 	}()
+	return nil
 }
 
 // collectMoves returns the errors of the copies that have just ended, by UUID, and the number of

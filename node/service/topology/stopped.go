@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"vmctl/node/guest"
-	"vmctl/node/lease"
 	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/state"
@@ -22,29 +21,15 @@ func needsSeed(now state.State) bool {
 		(now.IsRunning() && now.ReplicationPhase() == state.Synced || now.IsStoppedAndIdle() && (isSettled(now) || now.LocalState().Epoch != 0))
 }
 
-// hasIncompleteReplica reports whether a stopped guest has data, but no complete replica on its partner yet.
-func hasIncompleteReplica(now state.State) bool {
-	return now.IsOwner() && now.IsStoppedAndIdle() && needsSeed(now) && !isSettled(now) && now.LocalState().DiskFailure == "" && now.PendingRestore() == nil
-}
-
-// completeStoppedReplica resyncs a stopped guest's replica if it is outdated. It gives way to any command for the guest.
-func (t *grown) completeStoppedReplica(ctx context.Context, g *guest.Guest) error {
-	return resyncStoppedGuest(ctx, t.core, g)
-}
-
-func resyncStoppedGuest(ctx context.Context, core *lease.Driver, g *guest.Guest) error {
+// resyncStoppedGuest resyncs a stopped guest's replica. It gives way to any command for the guest.
+func resyncStoppedGuest(ctx context.Context, g *guest.Guest) error {
 	var resync func() error
 	g.BeginOperation()
-	status, err := core.GuestStatus(ctx, g.ID)
-	switch {
-	case err != nil || len(status.Guests) == 0 || !isAtRest(g.State()) || g.IsInUse(operation.Disks):
-	case !status.Guests[0].Outdated: // only the record may be behind, as after `cluster grow`
-		err = markSettled(g)
-	default:
+	if isAtRest(g.State()) && !g.IsInUse(operation.Disks) {
 		resync = g.BeginBackgroundResync(ctx, func() error { return markSettled(g) })
 	}
 	if g.EndOperation(); resync == nil {
-		return err
+		return nil
 	}
 	if err := resync(); err != nil {
 		return fmt.Errorf("complete its replica on node %s: %w", g.State().Partner(), err)

@@ -166,7 +166,11 @@ func (w *stoppedWatcher) check(ctx context.Context, s *stoppedWatch) error {
 		s.needsResync = err == nil && s.seen.hasPartnerUp && !(edited && s.isStillBeingEdited())
 		return err
 	}
-	w.forgetFailures(s)
+	if now := g.State(); now.Record().Placement == nil || isSettled(now) {
+		w.forgetFailures(s)
+	} else { // the former replica stays until this one has had a link
+		s.needsResync = err == nil && !edited && s.seen.hasPartnerUp
+	}
 	if err != nil { // the replica is the good copy, and the guest's next start fails over to it
 		return nil
 	}
@@ -220,6 +224,7 @@ func (w *stoppedWatcher) whyPartnerIsBehind(ctx context.Context, s *stoppedWatch
 		if s.askAt = time.Now().Add(5 * doubtPatience); g.Primary.HasPartnerLostReplica(ctx) {
 			return g.DescribePartner() + " reports that it is not usable"
 		}
+		s.needsResync = w.Peers.Info(g.State().Partner()).KeepsWrites // a link makes a replica of the disks that a migration has left there
 	}
 	return ""
 }
@@ -227,7 +232,7 @@ func (w *stoppedWatcher) whyPartnerIsBehind(ctx context.Context, s *stoppedWatch
 func (w *stoppedWatcher) resync(ctx context.Context, s *stoppedWatch) error {
 	g := s.guest
 	spec := g.Spec()
-	if err := resyncStoppedGuest(ctx, w.core, g); err != nil {
+	if err := resyncStoppedGuest(ctx, g); err != nil {
 		return err
 	}
 	if g.State().IsReplicaInSyncConfirmed() {

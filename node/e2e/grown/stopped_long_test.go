@@ -1,0 +1,78 @@
+//go:build long
+
+package grown
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"vmctl/node/task"
+	"vmctl/packaging/lab"
+)
+
+// awaitStoppedReplica waits until the guests, which host a owns, have current replicas on a host.
+func (c *cluster) awaitStoppedReplica(h *lab.Host) {
+	c.t.Helper()
+	c.eventually(func() error {
+		status, err := c.A.API().HA(c.t.Context())
+		for _, g := range status.Guests {
+			if g.Partner != h.Name || g.Outdated {
+				return fmt.Errorf("a guest has no replica on %s: %+v", h.Name, g)
+			}
+		}
+		return err
+	})
+}
+
+// TestPartnerDiesBeforeFirstCopy checks that a stopped guest that has never had a replica gets another partner. Its first copy
+// waits for those of two other guests.
+func TestPartnerDiesBeforeFirstCopy(t *testing.T) {
+	c, image := newCluster(t, 3), filepath.Join(t.TempDir(), "disk.raw")
+	c.must(lab.WriteRandomBootDisk(image, 64<<20, 16<<20))
+	c.run(c.A, "cluster set --reprotect-after 5s")
+	names := []string{"first", "second", "third"}
+	for _, name := range names {
+		c.run(c.A, "--node a vm create "+name+" --memory 32M --protection restart --replica-on b --resync-rate 1M --disk image="+image)
+	}
+	c.powerCut(c.B)
+	c.waitNoticed()
+	for _, name := range names {
+		c.runSoon(c.A, "vm set "+name+" --replica-on= --resync-rate 0")
+	}
+	c.awaitStoppedReplica(c.Node("c"))
+}
+
+// TestStoppedGuestChangesItsPair moves the replica of a stopped guest, which must have an eligible one throughout, and then
+// asks a host outside the new pair for the guest.
+func TestStoppedGuestChangesItsPair(t *testing.T) {
+	c, image := newCluster(t, 3), filepath.Join(t.TempDir(), "disk.raw")
+	third := c.Node("c")
+	c.must(lab.WriteBootDisk(image, "intact", 64<<20))
+	c.run(c.A, "--node a vm create till --memory 32M --firmware bios --protection restart --replica-on b --disk image="+image)
+	c.awaitStoppedReplica(c.B)
+	outdated := 0
+	stopWatching := task.Start(t.Context(), func(ctx context.Context) {
+		task.Every(ctx, 2*time.Millisecond, func() {
+			if status, err := third.API().HA(ctx); err == nil && len(status.Guests) == 1 && status.Guests[0].Outdated {
+				outdated++
+			}
+		})
+	})
+	defer stopWatching()
+	c.run(c.A, "vm set till --replica-on c")
+	c.awaitStoppedReplica(third)
+	till, err := c.A.API().VM(t.Context(), "till")
+	c.must(err)
+	c.eventually(func() error { return c.B.CheckHasNoCopyOf(t.Context(), till.UUID) })
+	if stopWatching(); outdated > 0 {
+		t.Errorf("the new replica was outdated in %d samples", outdated)
+	}
+	c.lose(c.A)
+	c.expectRefusal(c.B, "export till "+filepath.Join(t.TempDir(), "till.vmctl"), "its replica is on node c")
+	c.run(c.B, "migrate till")
+	c.run(c.B, "vm start till")
+	c.expectOutput(third, "vm logs till", "intact")
+}
