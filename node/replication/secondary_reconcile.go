@@ -109,8 +109,9 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 	}
 	local := s.guest.State().LocalState()
 	left := s.reusableSwitchoverPoint(local, request)
+	isReusedWhole := left != nil || s.areLeftDisksSuperseded(local, request)
 	retained, reused := local.Retained, []records.DiskSize(nil)
-	if local.Epoch != 0 && left == nil {
+	if local.Epoch != 0 && !isReusedWhole {
 		if retained, reused = nil, s.reusableDisks(local, request); len(reused) > 0 {
 			retained = &records.DivergedBlockLog{Epoch: local.Epoch}
 		}
@@ -122,14 +123,14 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 	if err != nil {
 		return nil, err
 	}
-	if err := s.clearForReplica(local, request, left != nil, reused); err != nil {
+	if err := s.clearForReplica(local, request, isReusedWhole, reused); err != nil {
 		return nil, err
 	}
 	moved := local.Relocated
-	if local.Epoch != 0 && left == nil {
+	if local.Epoch != 0 && !isReusedWhole {
 		inPlace := slices.DeleteFunc(slices.Clone(moved), func(d records.RelocatedDisk) bool { return !hasDisk(reused, d.Name) })
 		moved = append(inPlace, s.newImagesNextTo(notReused(local.Relocated, reused))...)
-	} else if err := s.dropUnwanted(local, request.Disks, left != nil); err != nil {
+	} else if err := s.dropUnwanted(local, request.Disks, isReusedWhole); err != nil {
 		return nil, err
 	}
 	moved = s.nonDefaultImages(append(s.withUserFiles(moved, local, files), pooled...), request.Disks)
@@ -437,7 +438,11 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 		return nil, refuse(model.Conflict, "the process of the former owner still runs")
 	case s.unmountedDisk() != "":
 		return nil, refuse(model.Conflict, "%s", s.unmountedDisk())
-	case request.InSync:
+	}
+	if err := s.convertLeftDisks(ctx, request); err != nil {
+		return nil, err
+	}
+	if request.InSync {
 		return s.reconcileInSync(ctx, request)
 	}
 	return s.reconcile(ctx, request)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"vmctl/node/records"
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 	"vmctl/vm/specs"
 )
@@ -144,4 +145,57 @@ func TestUserFileReplacedWithoutAgentIsLeftAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantContent(t, path, other)
+}
+
+// TestLeftDisksDoNotDiverge changes a guest's disks on its new owner before the disks that it has left here become its replica.
+func TestLeftDisksDoNotDiverge(t *testing.T) {
+	for what, c := range map[string]struct {
+		sizes    []records.DiskSize
+		kept     records.KeptWrites
+		diverges bool
+	}{
+		"taken back":                {diskSizes(8*kib, 16*kib), records.KeptAll, false},
+		"grown":                     {diskSizes(8*kib, 32*kib), records.KeptAll, false},
+		"added":                     {diskSizes(8*kib, 16*kib, 4*kib), records.KeptAll, false},
+		"restored to a smaller one": {diskSizes(8*kib, 8*kib), records.KeptAll, true},
+		"rolled back":               {diskSizes(8*kib, 32*kib), records.KeptToCheckpoint, true},
+	} {
+		t.Run(what, func(t *testing.T) {
+			s := newFormerOwner(t)
+			if err := os.RemoveAll(s.divergedDir(3)); err != nil {
+				t.Fatal(err)
+			}
+			statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Record.AddTakeover(records.Takeover{Epoch: 3, Kept: c.kept}) })
+			replica, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: c.sizes})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if _, err := os.Stat(s.divergedDir(3)); (err == nil) != c.diverges {
+				t.Errorf("want diverged disks: %t; looking for them gives %v", c.diverges, err)
+			}
+			if replica.DiskConsistency().Consistent || !c.diverges && !hasOldData(t, s.guest.Layout.DisksDir()) {
+				t.Errorf("want the old data in an inconsistent replica, got %+v", replica.DiskConsistency())
+			}
+		})
+	}
+}
+
+// TestLeftDisksStayInSync changes the disks of a stopped guest that has not run since its switchover.
+func TestLeftDisksStayInSync(t *testing.T) {
+	for what, request := range map[string]records.OpenReplicaRequest{
+		"taken back": {Disks: diskSizes(8*kib, 16*kib), InSync: true},
+		"grown":      {Disks: diskSizes(8*kib, 32*kib), Grow: true},
+		"added":      {Disks: diskSizes(8*kib, 16*kib, 4*kib), Grow: true, InSync: true},
+	} {
+		s := newFormerOwner(t)
+		statetest.SetState(s.guest, func(s *statetest.StateFields) {
+			s.Record.AddTakeover(records.Takeover{Epoch: 3, Kept: records.KeptAll})
+		})
+		request.Epoch = 4
+		if replica, err := s.prepare(t.Context(), "b", request); err != nil {
+			t.Errorf("%s: %v", what, err)
+		} else if !replica.DiskConsistency().Consistent || !slices.Equal(s.local().Disks, request.Disks) || !hasOldData(t, s.guest.Layout.DisksDir()) {
+			t.Errorf("%s: the replica is %+v, with the disks %v", what, replica.DiskConsistency(), s.local().Disks)
+		}
+	}
 }

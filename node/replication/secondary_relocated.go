@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/vm"
 	"vmctl/vm/boottime"
@@ -85,7 +86,7 @@ func (s *Secondary) newImagesNextTo(moved []records.RelocatedDisk) (images []rec
 		if info, err := os.Stat(dir); err != nil || !info.IsDir() || !s.isExternal(d) || disk.IsHostDevice(d.Path) {
 			continue
 		}
-		path := vm.UnusedDiskPath(dir, s.guest.Name()+"-"+d.Name, specs.FormatRaw)
+		path := pool.NewFile(dir, s.guest.Spec(), d.Name, specs.FormatRaw).Path
 		images = append(images, records.RelocatedDisk{Name: d.Name, Path: path, Format: specs.FormatRaw})
 	}
 	return images

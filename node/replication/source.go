@@ -52,6 +52,19 @@ func (s *Secondary) reuseLeftDisks(ctx context.Context, request records.OpenRepl
 	return s.rebuild(ctx, request)
 }
 
+// convertLeftDisks turns the disks into a replica of their own sizes, for an owner that is in sync with them but names no
+// switchover. It is about to change a stopped guest's disks, or has taken the guest back. The caller must hold s.replicaMu.
+func (s *Secondary) convertLeftDisks(ctx context.Context, request records.OpenReplicaRequest) error {
+	now := s.guest.State()
+	local, isInSync := now.LocalState(), request.Grow || request.InSync && request.From == nil
+	if !isInSync || !hasLeftDisks(&now) || !s.areLeftDisksSuperseded(local, request) {
+		return nil
+	}
+	request.Disks, request.From, request.Grow = s.reusableDisks(local, request), local.SwitchedOver, false
+	_, err := s.reuseLeftDisks(ctx, request)
+	return err
+}
+
 func (s *localGuest) leftMemoryPath() string { return s.guest.Layout.RAMPath() + ".left" }
 
 // KeepMemory retains the memory and the device state of a guest that is paused for its switchover, beyond the exit of QEMU. It

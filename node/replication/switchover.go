@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"vmctl/node/records"
@@ -70,6 +71,19 @@ func (s *Secondary) reusableSwitchoverPoint(local records.LocalState, request re
 		}
 	}
 	return local.SwitchedOver
+}
+
+// areLeftDisksSuperseded reports whether the local disks can become an inconsistent replica without diverging, although the
+// guest's disks have changed since its switchover. The owner has all that they contain.
+func (s *Secondary) areLeftDisksSuperseded(local records.LocalState, request records.OpenReplicaRequest) bool {
+	reusable := s.reusableDisks(local, request)
+	isUnusable := func(d records.DiskSize) bool {
+		isLeft := !disk.IsMissing(s.replicaDisk(d.Name)) || slices.ContainsFunc(s.guest.Spec().Disks, func(own specs.Disk) bool {
+			return own.Name == d.Name && !disk.IsMissing(s.guest.DiskFile(own).Path)
+		})
+		return isLeft && !hasDisk(reusable, d.Name)
+	}
+	return local.Epoch != 0 && s.guest.HasNextOwnerAllWrites(local.Epoch) && len(local.UserFiles) == 0 && !slices.ContainsFunc(request.Disks, isUnusable)
 }
 
 // isUsableAsReplica reports whether the guest's disk d is a raw file or device with the path and size
