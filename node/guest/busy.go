@@ -15,19 +15,19 @@ import (
 
 // This file says whether a command may use a guest now. operations.go keeps operations apart.
 
-// BeginOperation takes the guest's operation lock. A long operation holds it only for its decisive steps.
-func (g *Guest) BeginOperation() { g.operations.lock.Lock() }
+// LockStep takes the guest's step lock. A long operation holds it only for its decisive steps.
+func (g *Guest) LockStep() { g.operations.lock.Lock() }
 
-// TryBeginOperation is like BeginOperation, but reports false instead of waiting.
-func (g *Guest) TryBeginOperation() bool { return g.operations.lock.TryLock() }
+// TryLockStep is like LockStep, but reports false instead of waiting.
+func (g *Guest) TryLockStep() bool { return g.operations.lock.TryLock() }
 
-// EndOperation releases the operation lock.
-func (g *Guest) EndOperation() { g.operations.lock.Unlock() }
+// UnlockStep releases the step lock.
+func (g *Guest) UnlockStep() { g.operations.lock.Unlock() }
 
-// BeginOperationInBackground is like BeginOperation, but fails when ctx is done. The lock's holder may be waiting for the end of
+// LockStepInBackground is like LockStep, but fails when ctx is done. The lock's holder may be waiting for the end of
 // background work that it has cancelled.
-func (g *Guest) BeginOperationInBackground(ctx context.Context) error {
-	for !g.TryBeginOperation() {
+func (g *Guest) LockStepInBackground(ctx context.Context) error {
+	for !g.TryLockStep() {
 		if !wait.Sleep(ctx, changePollInterval) {
 			return context.Cause(ctx)
 		}
@@ -37,7 +37,7 @@ func (g *Guest) BeginOperationInBackground(ctx context.Context) error {
 
 // BeginBackgroundResync blocks starts of a stopped guest, and returns a function that resyncs its replica and
 // then lifts the block. That function calls onSynced before it does so. It is nil if the guest is not stopped, or is busy.
-// The caller must hold the operation lock during this call, but not during the resync.
+// The caller must hold the step lock during this call, but not during the resync.
 func (g *Guest) BeginBackgroundResync(ctx context.Context, onSynced func() error) (run func() error) {
 	ctx, op := g.TryAdmitInBackground(ctx, operation.Record{Kind: operation.Resync})
 	if op == nil {
@@ -82,10 +82,10 @@ func (g *Guest) IsInUse(resources operation.Resource) bool {
 
 // IsBusy reports whether an operation, such as a snapshot, backup or disk relocation, is in progress.
 func (g *Guest) IsBusy() bool {
-	if !g.TryBeginOperation() {
+	if !g.TryLockStep() {
 		return true
 	}
-	g.EndOperation()
+	g.UnlockStep()
 	return g.IsInUse(operation.Disks)
 }
 
@@ -123,7 +123,7 @@ func Frozen(ctx context.Context, g *Guest, attempt string) error {
 		WithHint("It continues by itself when it has a lease again. `vmctl ha why %s` says what you can do.", g.Name())
 }
 
-// InUse returns a Conflict for a step that needs some resources only while it holds the operation lock. It first cancels
+// InUse returns a Conflict for a step that needs some resources only while it holds the step lock. It first cancels
 // the background work that uses them, and ignores the operations that a request would wait for.
 func InUse(resources operation.Resource) Conflict {
 	return func(ctx context.Context, g *Guest, attempt string) error {

@@ -45,7 +45,7 @@ func TestConflicts(t *testing.T) {
 			func(g *Guest) { admit(t, g, operation.Snapshot) },
 			map[string]string{"Disks": "it is being captured"},
 		},
-		"waiting for the operation lock": {func(g *Guest) { admit(t, g, operation.AddDisk) }, nil},
+		"waiting for the step lock": {func(g *Guest) { admit(t, g, operation.AddDisk) }, nil},
 		"streaming": {
 			set(func(s *fields) { s.Record.InstantRestore = &records.InstantRestore{Target: "nas"} }),
 			map[string]string{"Streaming": streamed, "Disks": streamed, "Placement": streamed},

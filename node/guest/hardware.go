@@ -72,12 +72,12 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 		if missing, err := g.Hotplugger(m).MissingDevices(ctx); len(missing) == 0 || ctx.Err() != nil {
 			return err == nil
 		}
-		if g.TryBeginOperation() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
+		if g.TryLockStep() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
 		}
 		wait.Sleep(ctx, time.Second/5)
 	}
-	defer g.EndOperation()
+	defer g.UnlockStep()
 	missing, err := g.Hotplugger(m).MissingDevices(ctx)
 	if len(missing) > 0 {
 		text := fmt.Sprintf("%s is missing %s of its spec; plugging it in again", g.Name(), strings.Join(missing, " and "))
@@ -116,7 +116,7 @@ func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec specs.Spec) (err 
 
 // InsertCDs changes the guest's CDs to those of spec, a new spec that the caller stores afterwards.
 // Each image is copied to the partner before it is inserted, so that the partner has it in a failover.
-// The caller must hold the operation lock.
+// The caller must hold the step lock.
 func (g *Guest) InsertCDs(ctx context.Context, spec specs.Spec) error {
 	st := g.State()
 	for i, d := range spec.CDROMs {

@@ -139,17 +139,17 @@ func (g *Guest) reconcileLeaseRecord(ctx context.Context) error {
 		if !g.leaseRecordDiffers(ctx) {
 			return nil
 		}
-		if g.TryBeginOperation() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
+		if g.TryLockStep() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
 		}
 		wait.Sleep(ctx, time.Second/5)
 	}
-	defer g.EndOperation()
+	defer g.UnlockStep()
 	return g.RepairLeaseRecord(ctx)
 }
 
 // RepairLeaseRecord copies the guest's protection level and desired state to its lease record. The caller must hold the
-// operation lock.
+// step lock.
 func (g *Guest) RepairLeaseRecord(ctx context.Context) error {
 	record := g.State().Record()
 	err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {

@@ -23,7 +23,7 @@ type Operation struct {
 
 // operations is what this agent is doing with a guest. The guest's record has what must outlast the agent.
 type operations struct {
-	lock sync.Mutex // the operation lock, which serializes the steps of commands
+	lock sync.Mutex // the step lock, which serializes the steps of commands
 
 	mu     sync.Mutex
 	active []*Operation
@@ -35,7 +35,7 @@ type operations struct {
 const settleTimeout = 3 * time.Second
 
 // Admit begins an operation once no other is in its way. attempt, such as "resize a disk of", begins the message of a
-// refusal. The caller must use the returned context, must not hold the operation lock, and must call End.
+// refusal. The caller must use the returned context, must not hold the step lock, and must call End.
 func (g *Guest) Admit(ctx context.Context, attempt string, request operation.Record) (context.Context, *Operation, error) {
 	ctx, request = operation.Begin(ctx, request, g.NodeName(), time.Now())
 	o := &Operation{guest: g, holder: operation.Holder{Record: request}}
@@ -60,7 +60,7 @@ func (g *Guest) TryAdmitInBackground(ctx context.Context, request operation.Reco
 	return ctx, o
 }
 
-// AdmitAtOnce begins an operation whose decisive step holds the operation lock. Unlike Admit, it may be called with that lock,
+// AdmitAtOnce begins an operation whose decisive step holds the step lock. Unlike Admit, it may be called with that lock,
 // because it waits for no brief operation: the lock keeps those out of the step. It cancels background work.
 func (g *Guest) AdmitAtOnce(ctx context.Context, attempt string, request operation.Record, needs operation.Resource) (context.Context, *Operation, error) {
 	ctx, request = operation.Begin(ctx, request, g.NodeName(), time.Now())
@@ -248,14 +248,14 @@ func (o *Operation) AddTo(r *records.Guest) {
 	r.Operations = r.Operations.With(o.holder.Record)
 }
 
-// WithoutLock runs a step that may take hours, and releases the operation lock meanwhile, so that the guest can be stopped
+// WithoutLock runs a step that may take hours, and releases the step lock meanwhile, so that the guest can be stopped
 // or switched over. It fails if the guest has been started or lost by then. The caller must hold that lock.
 func (o *Operation) WithoutLock(attempt string, step func() error) error {
 	g := o.guest
 	before := g.State()
-	g.EndOperation()
+	g.UnlockStep()
 	err := step()
-	g.BeginOperation()
+	g.LockStep()
 	switch now := g.State(); {
 	case !now.IsOwner() || now.Removed() || now.Epoch() != before.Epoch():
 		return g.errNotOwned(attempt)

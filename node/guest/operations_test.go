@@ -121,13 +121,13 @@ func TestALongStepLetsTheGuestGo(t *testing.T) {
 	t.Parallel()
 	g := newIdleGuest(t)
 	op := admit(t, g, operation.AddDisk)
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	err := op.WithoutLock("change", func() error {
-		if !g.TryBeginOperation() {
+		if !g.TryLockStep() {
 			return errors.New("a stop or a switchover would wait for the step")
 		}
-		defer g.EndOperation()
+		defer g.UnlockStep()
 		g.SetOwner("b", 9)
 		return nil
 	})

@@ -19,7 +19,7 @@ import (
 type Recoverer struct {
 	// IsDue reports whether the time has come. If it is nil, the guest must have a lease, and be neither starting nor exiting.
 	IsDue func(*Guest) bool
-	// Recover is repeated until it succeeds, or fails with ErrGaveUp. It does not hold the operation lock.
+	// Recover is repeated until it succeeds, or fails with ErrGaveUp. It does not hold the step lock.
 	Recover func(context.Context, *Guest, operation.Record) (isCompleted bool, _ error)
 	// IsRoutine is set if the operation is completed this way even without a crash. Its completion is then no event.
 	IsRoutine bool

@@ -82,7 +82,7 @@ func (g *Guest) ForgetDiskFile(diskName string, file vm.DiskFile) error {
 }
 
 // KeepRemovedDisks keeps the files of all disks whose removal was interrupted. The caller must hold
-// the operation lock, because a disk that is being added is not in the spec either.
+// the step lock, because a disk that is being added is not in the spec either.
 func (g *Guest) KeepRemovedDisks(ctx context.Context) error {
 	files, err := g.filesOfRemovedDisks()
 	for name, file := range files {
@@ -101,12 +101,12 @@ func (g *Guest) KeepRemovedDisks(ctx context.Context) error {
 	return nil
 }
 
-// KeepRemovedDisksIfIdle calls KeepRemovedDisks unless a command holds the operation lock, or a stored operation will.
+// KeepRemovedDisksIfIdle calls KeepRemovedDisks unless a command holds the step lock, or a stored operation will.
 func (g *Guest) KeepRemovedDisksIfIdle(ctx context.Context) error {
-	if g.OwnedOperations().Has(operation.OfKind(operation.AddDisk, operation.RemoveDisk)) || !g.TryBeginOperation() {
+	if g.OwnedOperations().Has(operation.OfKind(operation.AddDisk, operation.RemoveDisk)) || !g.TryLockStep() {
 		return nil
 	}
-	defer g.EndOperation()
+	defer g.UnlockStep()
 	return g.KeepRemovedDisks(ctx)
 }
 

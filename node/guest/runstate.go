@@ -105,7 +105,7 @@ func (g *Guest) IsReplicaInSync(ctx context.Context) bool {
 }
 
 // KillIfStopping kills a guest that is being shut down and reports whether it did. It does not take
-// the operation lock, because the stop command holds that lock while it waits for the shutdown.
+// the step lock, because the stop command holds that lock while it waits for the shutdown.
 func KillIfStopping(ctx context.Context, g *Guest) bool {
 	st := g.State()
 	return st.IsRunning() && !st.ShouldRun() && st.Machine().Kill(ctx) == nil

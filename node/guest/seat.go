@@ -20,7 +20,7 @@ const (
 
 // ChangePair commits the move of a replica: it gives a guest that this node owns another partner, in the seat that the registry has
 // reserved. A guest whose replica is in sync and whose new partner has a seed can fail over throughout. Any other
-// is unprotected until its new replica is in sync. The caller must hold the operation lock. reason is stored for `ha why`.
+// is unprotected until its new replica is in sync. The caller must hold the step lock. reason is stored for `ha why`.
 func (g *Guest) ChangePair(ctx context.Context, move *Operation, reserved uint64, reason string) error {
 	partner := move.Record().Destination
 	m, err := g.WaitForStart(ctx)

@@ -31,8 +31,8 @@ func (g *Guest) SwitchOver(ctx context.Context) error {
 // ownership transfer begins, and when the partner has become the owner. By the first call, the guest
 // is paused and its final checkpoint has been taken.
 func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate.Phase)) error {
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
 	st := g.State()
@@ -104,11 +104,11 @@ func (g *Guest) withMemoryKept(transfer func() error) error {
 // TransferStoppedGuest makes the partner the owner of a stopped guest. It fails if the guest has been
 // started in the meantime.
 func (g *Guest) TransferStoppedGuest(ctx context.Context) error {
-	// Flush the disks before taking the operation lock, so that the second flush, in RecordSwitchover, holds
+	// Flush the disks before taking the step lock, so that the second flush, in RecordSwitchover, holds
 	// the lock only briefly. The second flush detects any error.
 	_ = g.Primary.FsyncDisks()
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	st := g.State()
 	if st.IsRunning() || st.MayBeStarting() || st.ShouldRun() {
 		return errors.New("it is being started")
@@ -179,8 +179,8 @@ func (g *Guest) switchOverCold(ctx context.Context, m *state.Machine) error {
 // transit. onPhase is called when the guest is paused, when the ownership transfer begins, and when
 // the partner has become the owner.
 func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Phase)) error {
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
 	st := g.State()

@@ -12,7 +12,7 @@ import (
 	"vmctl/vm/specs"
 )
 
-// TestTransferStoppedFlushesFirst checks that the disks are flushed before the operation lock is taken, so that
+// TestTransferStoppedFlushesFirst checks that the disks are flushed before the step lock is taken, so that
 // other commands do not wait for the flush. The disk is a FIFO, so opening it blocks until the test
 // opens the other end.
 func TestTransferStoppedFlushesFirst(t *testing.T) {
@@ -26,7 +26,7 @@ func TestTransferStoppedFlushesFirst(t *testing.T) {
 		s.Probed, s.Record.Run = true, true
 		s.Record.Spec.Disks = []specs.Disk{{Name: "d0", Path: disk, Format: specs.FormatRaw}}
 	})
-	g.BeginOperation() // simulate a running command
+	g.LockStep() // simulate a running command
 	result := make(chan error, 1)
 	go func() { result <- g.TransferStoppedGuest(t.Context()) }()
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
@@ -40,7 +40,7 @@ func TestTransferStoppedFlushesFirst(t *testing.T) {
 			break
 		}
 	}
-	g.EndOperation()
+	g.UnlockStep()
 	if err := <-result; err == nil {
 		t.Error("a guest that should run was transferred as a stopped guest")
 	}

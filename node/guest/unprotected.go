@@ -10,7 +10,7 @@ import (
 	"vmctl/vm/specs"
 )
 
-// releaseTimeout limits the steps of ReleaseReplica that hold the operation lock.
+// releaseTimeout limits the steps of ReleaseReplica that hold the step lock.
 const releaseTimeout = 3 * time.Second
 
 // MayReleaseReplica reports whether this node owns an unprotected guest whose own disks have all of its data, as far as its
@@ -24,10 +24,10 @@ func MayReleaseReplica(now state.State) bool {
 // ReleaseReplica tells the partner to delete its copy of an unprotected guest. It does nothing while the guest is busy, or while
 // one of its disks here cannot be read, because that copy may then be the only one.
 func (g *Guest) ReleaseReplica(ctx context.Context) error {
-	if g.IsInUse(operation.All) || g.probeDisks(ctx) != "" || !g.TryBeginOperation() {
+	if g.IsInUse(operation.All) || g.probeDisks(ctx) != "" || !g.TryLockStep() {
 		return nil
 	}
-	defer g.EndOperation()
+	defer g.UnlockStep()
 	if ctx.Err() != nil || !MayReleaseReplica(g.State()) {
 		return nil
 	}

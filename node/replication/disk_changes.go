@@ -77,7 +77,7 @@ func (s *Primary) storeHardware(spec specs.Spec) error {
 }
 
 // ChangeStoppedDisks prepares the replica of a stopped guest for newSpec, which adds or removes a disk. It marks the replica
-// outdated unless that can stay in sync, in which case it also stores the spec. The caller must hold the guest's operation lock.
+// outdated unless that can stay in sync, in which case it also stores the spec. The caller must hold the guest's step lock.
 func (s *Primary) ChangeStoppedDisks(ctx context.Context, newSpec specs.Spec) error {
 	if s.hasPartnerAddedDisks(newSpec) && s.mayKeepInSync(ctx) && s.checkImagesUnedited(ctx) == nil {
 		err := s.changeStoppedDisksInSync(ctx, newSpec)

@@ -113,7 +113,7 @@ const hotplugTimeout = 5 * time.Minute
 // Hotplug changes the running guest's hardware to match a new spec, and stores that spec. Devices
 // are removed before the spec is stored and added afterwards, so recovery from a crash only has to
 // add missing devices. On failure Hotplug tries to roll back. The caller must hold the guest's
-// operation lock.
+// step lock.
 func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec specs.Spec) error {
 	from := s.guest.Spec()
 	keepsReplica, releaseErr := s.releaseDevices(ctx, m, newSpec)

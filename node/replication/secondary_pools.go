@@ -119,7 +119,7 @@ func (s *Secondary) RelocateImage(ctx context.Context, diskName, to string, prog
 }
 
 // HoldForReplicaMove holds the running guest until its partner has switched to a new image, which closes switched. The replica
-// then stays eligible for failover. The caller must hold the guest's operation lock.
+// then stays eligible for failover. The caller must hold the guest's step lock.
 func (s *Primary) HoldForReplicaMove(ctx context.Context, switched <-chan struct{}) error {
 	now := s.guest.State()
 	if now.Machine() == nil || now.ReplicationPhase() != state.Synced {

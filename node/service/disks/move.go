@@ -140,8 +140,8 @@ func relocationError(name, diskName string, err error) error {
 func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
 	options api.DiskMoveOptions,
 ) (status api.DiskMove, relocation replication.DiskRelocation, err error) {
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	spec := g.Spec()
 	if relocation.Disk, err = findDisk("move", spec, diskName); err != nil {
 		return status, relocation, err
@@ -371,10 +371,10 @@ func (m *Mover) moveReplica(ctx context.Context, guestName, diskName string, opt
 
 // holdForReplicaMove gives way to another command, which may take longer than the partner waits.
 func holdForReplicaMove(ctx context.Context, g *guest.Guest, switched <-chan struct{}) {
-	if !g.TryBeginOperation() {
+	if !g.TryLockStep() {
 		return
 	}
-	defer g.EndOperation()
+	defer g.UnlockStep()
 	if err := g.Primary.HoldForReplicaMove(ctx, switched); err != nil {
 		g.Log.Info("the move of the replica needs a resync", "reason", err)
 	}

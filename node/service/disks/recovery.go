@@ -18,8 +18,8 @@ func AddRecoverers(r guest.Recoverers, editor *Editor) {
 // recoverAdditionOrRemoval disposes of the disk's file unless the spec, whose write is the commit point, has the disk. The
 // guest's goroutine plugs a disk in that only the spec has.
 func recoverAdditionOrRemoval(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	if guest.HasDisk(g.Spec(), op.Disk) {
 		return op.Kind == operation.AddDisk, nil
 	}
@@ -29,8 +29,8 @@ func recoverAdditionOrRemoval(ctx context.Context, g *guest.Guest, op operation.
 // recoverGrowth completes a growth that the disk's file or the spec shows. A disk cannot shrink, so the first of the two
 // writes is the commit point.
 func (e *Editor) recoverGrowth(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	i := diskIndex(g.Spec(), op.Disk)
 	if i < 0 {
 		return false, nil

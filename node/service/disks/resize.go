@@ -36,8 +36,8 @@ func (e *Editor) ResizeDisk(ctx context.Context, guestName, diskName, size strin
 		return api.VM{}, err
 	}
 	defer op.End()
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	if err := g.RefuseIf(ctx, "resize a disk of", guest.Frozen); err != nil {
 		return api.VM{}, err
 	}

@@ -77,11 +77,11 @@ func (m *Mover) returnDisk(ctx context.Context, g *guest.Guest) error {
 		return nil
 	}
 	defer op.End()
-	if !g.TryBeginOperation() {
+	if !g.TryLockStep() {
 		return nil
 	}
 	now := g.State()
-	g.EndOperation() // unlock before the copy: a command may take the lock and then wait for the copy to end
+	g.UnlockStep() // unlock before the copy: a command may take the lock and then wait for the copy to end
 	i := dueToReturn(now)
 	if i < 0 {
 		return nil

@@ -64,8 +64,8 @@ func (p *Power) autostartInPlaceOf(ctx context.Context, node string) {
 
 // autostart starts a guest of this node if it is to start with the given host.
 func (p *Power) autostart(ctx context.Context, g *guest.Guest, host string) error {
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	now := g.State()
 	spec := now.Record().Spec
 	if !spec.Autostart || spec.Recovery.Home != host || !now.IsOwner() || now.Removed() || now.ShouldRun() {

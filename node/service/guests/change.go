@@ -74,7 +74,7 @@ func patchedSpec(g *guest.Guest, patch []byte) (specs.Spec, error) {
 }
 
 // Reconfigure changes a guest's spec as planChange describes. planChange is called with the guest's
-// operation lock held.
+// step lock held.
 func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operation.Kind, skipAdmission bool,
 	planChange func(*guest.Guest) (SpecChange, error),
 ) (api.VM, error) {
@@ -87,8 +87,8 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 		return api.VM{}, err
 	}
 	defer op.End()
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	old := g.Spec()
 	requested, err := planChange(g)
 	if err != nil {

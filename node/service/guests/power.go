@@ -83,8 +83,8 @@ func (p *Power) Act(ctx context.Context, guestName string, verb api.LifecycleOpe
 		defer op.End()
 	}
 	killedEarly := verb == api.Kill && guest.KillIfStopping(ctx, g)
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	if verb != api.Stop && verb != api.Kill {
 		if err := g.RefuseIf(ctx, string(verb), guest.Frozen); err != nil {
 			return api.VM{}, err

@@ -23,16 +23,16 @@ func AddRecoverers(r guest.Recoverers, editor *Editor, remover *Remover) {
 // recoverStart has only the lease record to repair. The commit point is the write of the desired state, which the guest's
 // goroutine then follows.
 func recoverStart(ctx context.Context, g *guest.Guest, _ operation.Record) (isCompleted bool, _ error) {
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	return g.ShouldRun(), g.RepairLeaseRecord(ctx)
 }
 
 // recoverChange recovers a change of the spec. The commit point is the first write of the new spec. A hot-plug makes that
 // write without the new protection.
 func recoverChange(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	if !op.Committed && op.Protection != nil && bytes.Equal(op.Hardware, records.HardwareHash(g.Spec())) {
 		spec := g.Spec()
 		spec.Protection, op.Committed = *op.Protection, true

@@ -65,8 +65,8 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 		return report, err
 	}
 	defer op.Leave() // a removal that has been stored is completed, even if this attempt fails
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	if err := r.storage.RefuseHoldingUserDisks(g); err != nil {
 		return report, err
 	}

@@ -48,8 +48,8 @@ func (e *Editor) Rename(ctx context.Context, guestName, newName string) (api.VM,
 }
 
 func (e *Editor) storeName(ctx context.Context, g *guest.Guest, op *guest.Operation, name string) error {
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	if err := g.RefuseIf(ctx, "rename", guest.InTransition); err != nil {
 		return err
 	}

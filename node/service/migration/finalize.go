@@ -29,15 +29,15 @@ func needsFinalizing(now state.State) bool {
 // migration record.
 func (m *Migrator) finalize(g *guest.Guest) error {
 	// Once the migration is finalized, the source deletes an unprotected guest's disks, so the copy
-	// here must be durable first. Flush before taking the operation lock, so that other commands do not wait.
+	// here must be durable first. Flush before taking the step lock, so that other commands do not wait.
 	before := g.State()
 	if migration := before.Record().Migration; migration != nil && migration.From != m.Node && migration.Protection.Level == specs.ProtectNone {
 		if err := flushDisks(g); err != nil {
 			return err
 		}
 	}
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	now := g.State()
 	migration := now.Record().Migration
 	if migration == nil || !now.IsOwner() || now.Removed() || now.Epoch() != before.Epoch() {

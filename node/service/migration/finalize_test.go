@@ -33,12 +33,12 @@ func TestFinalizeFlushesWithoutLock(t *testing.T) {
 	})
 	g := &guest.Guest{Guest: fixture.Guest}
 	m := &Migrator{Base: service.Base{Node: "a"}}
-	g.BeginOperation() // held by another command
+	g.LockStep() // held by another command
 	done := make(chan error, 1)
 	go func() { done <- m.finalize(g) }()
 	defer func() {
 		fixture.MarkRemoved()
-		g.EndOperation()
+		g.UnlockStep()
 		<-done
 	}()
 	poller := waittest.Poller{Interval: time.Millisecond, Timeout: 10 * time.Second}

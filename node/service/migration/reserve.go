@@ -31,8 +31,8 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 	if err := j.op.Claim(ctx, "migrate", needs); err != nil {
 		return err
 	}
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	if kind == migrate.KindOffline {
 		if err := g.WaitForExitHandling(ctx); err != nil {
 			return err

@@ -204,8 +204,8 @@ func (d *Drainer) switchOverOrStop(ctx context.Context, g *guest.Guest, switchov
 	if switchoverErr == nil {
 		return true, "", nil
 	}
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	m := g.State().Machine()
 	if m == nil {
 		return !g.IsOwner(), "it has stopped", nil

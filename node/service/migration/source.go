@@ -124,8 +124,8 @@ func (j *migrationJob) UpdateThrottle(change func(*migrate.ThrottleSettings)) {
 // owns the guest afterwards unpauses it.
 func (j *migrationJob) Pause(ctx context.Context) (time.Time, error) {
 	g := j.guest
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	m := g.State().Machine()
 	if m == nil {
 		return time.Time{}, errors.New("it has stopped")

@@ -221,13 +221,13 @@ func (c *Cloner) resume(ctx context.Context, g *guest.Guest, from operation.Save
 		file := g.DiskFile(d)
 		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
 	}
-	g.BeginOperation()
+	g.LockStep()
 	if now := g.State(); now.ShouldRun() || now.LocalState().Epoch != 0 { // the memory would not fit what the guest has written
 		err = api.Errorf(api.Conflict, "resume %s: it has been started meanwhile", g.Name())
 	} else {
 		err = (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
 	}
-	g.EndOperation()
+	g.UnlockStep()
 	if err != nil {
 		return false, err
 	}

@@ -26,8 +26,8 @@ func (r *Restorer) recoverRestore(ctx context.Context, g *guest.Guest, op operat
 	now := g.State()
 	pending := now.PendingRestore()
 	if pending != nil && pending.Memory && op.Starts && !now.ShouldRun() {
-		g.BeginOperation()
-		defer g.EndOperation()
+		g.LockStep()
+		defer g.UnlockStep()
 		return true, gaveUp(r.power.StartGuest(ctx, g, false))
 	}
 	if !now.IsRunning() {

@@ -198,8 +198,8 @@ func (r *Restorer) restore(ctx context.Context, g *guest.Guest, snap storedSnaps
 			return causeOr(ctx, err)
 		}
 		work.Warnings = append(work.Warnings, to.warnings...)
-		g.BeginOperation()
-		defer g.EndOperation()
+		g.LockStep()
+		defer g.UnlockStep()
 		if err := g.RefuseIf(ctx, "restore", guest.InTransition); err != nil {
 			return err
 		}

@@ -154,8 +154,8 @@ func (s *Service) captureAndStore(ctx context.Context, g *guest.Guest, options a
 func (s *Service) capture(ctx context.Context, g *guest.Guest, store *snapshot.Store,
 	options api.SnapshotOptions,
 ) (t snapshot.PutRequest, captured *replication.SnapshotCapture, err error) {
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	if err := g.RefuseIf(ctx, "take a snapshot of", guest.InTransition); err != nil {
 		return t, nil, err
 	}

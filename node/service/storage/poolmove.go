@@ -41,9 +41,9 @@ func (s *Service) movePool(ctx context.Context, options api.PoolOptions) (isMove
 		return false, nil, err
 	}
 	for _, g := range s.Guests.ListInvolved() {
-		g.BeginOperation()
+		g.LockStep()
 		err = errors.Join(err, g.Secondary.FollowPoolMove(ctx, *move))
-		g.EndOperation()
+		g.UnlockStep()
 		warnings = append(warnings, filesLeftBehind(g, *move)...)
 	}
 	if err == nil {

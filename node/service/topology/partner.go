@@ -56,7 +56,7 @@ func (t *grown) isCatchingUp(now state.State) bool {
 }
 
 // RequestPartner acts on a new replica_on. The placer moves a replica that needs a seed. The caller must
-// hold the guest's operation lock.
+// hold the guest's step lock.
 func (t *grown) RequestPartner(ctx context.Context, g *guest.Guest, node string, force bool) (warnings []string) {
 	if t.forcedPartners.Delete(g.ID); force {
 		t.forcedPartners.Store(g.ID, node)
@@ -76,7 +76,7 @@ func (t *grown) RequestPartner(ctx context.Context, g *guest.Guest, node string,
 }
 
 // seedPartner copies a guest's disks to a node. The caller's operation must use the guest's placement. The caller must not hold
-// the guest's operation lock, because the copy can take hours.
+// the guest's step lock, because the copy can take hours.
 func (t *grown) seedPartner(ctx context.Context, g *guest.Guest, node string, bandwidth int64, progress func(mirror.State)) error {
 	if problem, _ := t.registry.Health(); problem != "" { // the change of pair would fail afterwards
 		return api.Errorf(api.Unreachable, "%s", problem)
@@ -112,12 +112,12 @@ func (t *grown) moveReplica(ctx context.Context, g *guest.Guest, node, cause str
 		return err
 	}
 	if err = t.seedPartner(yielding, g, node, 0, func(mirror.State) {}); err == nil {
-		err = g.BeginOperationInBackground(yielding)
+		err = g.LockStepInBackground(yielding)
 	}
 	if err != nil {
 		return cmp.Or(yielding.Err(), err) // giving way to a command is no failure
 	}
-	defer g.EndOperation()
+	defer g.UnlockStep()
 	ctx = operation.WithJob(ctx, operation.JobOf(yielding))
 	_, err = t.changePartner(ctx, g, t.requestFor(ctx, g, node).afterSeed(node), cause)
 	return err
@@ -160,7 +160,7 @@ func (t *grown) requestFor(ctx context.Context, g *guest.Guest, only string) pla
 }
 
 // changePartner moves a guest of this node to the best partner for a request, unless that is its
-// partner already. The caller must hold the guest's operation lock. cause begins the explanation.
+// partner already. The caller must hold the guest's step lock. cause begins the explanation.
 func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRequest, cause string) (changed bool, _ error) {
 	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, moveAttempt, guest.InTransition)); err != nil {
 		return false, err
@@ -260,8 +260,8 @@ func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options 
 		}
 		r = r.afterSeed(choice.Host)
 	}
-	g.BeginOperation()
-	defer g.EndOperation()
+	g.LockStep()
+	defer g.UnlockStep()
 	if _, err = t.changePartner(ctx, g, r, "it was migrated"); err != nil && options.To == "" && t.canSwitchOver(g) { // as when etcd is unavailable
 		status.To, status.Warnings = partner, nil
 		return nil

@@ -130,10 +130,10 @@ func (p *placer) placeAll(ctx context.Context, roster *records.Roster) {
 			if err = p.startMove(ctx, g, only, cause); err == nil {
 				seeding++
 			}
-		case !isSeeded && (syncing < maxFirstSyncs || !g.IsRunning()) && g.TryBeginOperation():
+		case !isSeeded && (syncing < maxFirstSyncs || !g.IsRunning()) && g.TryLockStep():
 			var changed bool
 			changed, err = p.grown.changePartner(ctx, g, p.grown.requestFor(ctx, g, only), cause)
-			g.EndOperation()
+			g.UnlockStep()
 			if p.triedAt[g.ID] = time.Now(); changed && g.IsRunning() {
 				syncing++
 			}
@@ -172,10 +172,10 @@ func isSettled(now state.State) bool {
 func (p *placer) updateRecord(g *guest.Guest) {
 	now := g.State()
 	isStale := now.HasStalePlacement() || now.LocalState().Seat != now.Seat()
-	if !isStale && !isDueToSettle(now) || !g.TryBeginOperation() {
+	if !isStale && !isDueToSettle(now) || !g.TryLockStep() {
 		return
 	}
-	defer g.EndOperation()
+	defer g.UnlockStep()
 	var err error
 	if isStale && g.IsOwner() {
 		err = g.RecordSeat("")
@@ -261,13 +261,13 @@ func (p *placer) updateRegistry(ctx context.Context) {
 	}
 }
 
-// updateEntry reports whether it had the chance to update a guest's entry. The operation lock keeps it from
+// updateEntry reports whether it had the chance to update a guest's entry. The step lock keeps it from
 // undoing the reservation of a rename or a change of pair.
 func (p *placer) updateEntry(ctx context.Context, g *guest.Guest, failure *error) bool {
-	if _, claimed := p.Peers.Claim(g.ID); claimed || !g.TryBeginOperation() {
+	if _, claimed := p.Peers.Claim(g.ID); claimed || !g.TryLockStep() {
 		return false
 	}
-	defer g.EndOperation()
+	defer g.UnlockStep()
 	err := p.grown.registry.UpdateGuest(ctx, g.ID, func(all map[string]registry.Entry) (registry.Entry, error) { return p.grown.entryOf(g, all[g.ID]) })
 	if err != error(errSuperseded) {
 		*failure = err

@@ -15,9 +15,9 @@ func AddRecoverers(r guest.Recoverers) {
 // recoverReplicaMove repairs the lease record, which has no level between two seats. The commit point is the change of seat.
 // If an undone move is still due, the placer begins another, which uses what has been copied.
 func recoverReplicaMove(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
-	if err := g.BeginOperationInBackground(ctx); err != nil {
+	if err := g.LockStepInBackground(ctx); err != nil {
 		return false, err
 	}
-	defer g.EndOperation()
+	defer g.UnlockStep()
 	return op.Destination == g.State().Partner() || op.Destination == g.NodeName(), g.RepairLeaseRecord(ctx)
 }

@@ -24,11 +24,11 @@ func needsSeed(now state.State) bool {
 // resyncStoppedGuest resyncs a stopped guest's replica. It gives way to any command for the guest.
 func resyncStoppedGuest(ctx context.Context, g *guest.Guest) error {
 	var resync func() error
-	g.BeginOperation()
+	g.LockStep()
 	if isAtRest(g.State()) && !g.IsInUse(operation.Disks) {
 		resync = g.BeginBackgroundResync(ctx, func() error { return markSettled(g) })
 	}
-	if g.EndOperation(); resync == nil {
+	if g.UnlockStep(); resync == nil {
 		return nil
 	}
 	if err := resync(); err != nil {

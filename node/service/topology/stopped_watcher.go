@@ -185,10 +185,10 @@ func (w *stoppedWatcher) check(ctx context.Context, s *stoppedWatch) error {
 		s.retryAt = time.Now().Add(5 * stoppedCheckInterval)
 		return nil
 	}
-	if !g.TryBeginOperation() {
+	if !g.TryLockStep() {
 		return nil
 	}
-	defer g.EndOperation()
+	defer g.UnlockStep()
 	if now := g.State(); isAtRest(now) && now.Record().Version == s.seen.version && !g.IsInUse(operation.All) {
 		g.OutdatePeerReplicaAsync(w.core)
 		w.Journal.RecordThrottled(events.Info, "replica-outdated", g.Name(), fmt.Sprintf("the replica of %s needs a resync, because %s", g.Name(), reason))

@@ -38,7 +38,7 @@ type Topology interface {
 	ClaimNewGuest(ctx context.Context, n NewGuest) (_ specs.Spec, release func(), _ error)
 	// ClaimOrphan is like ClaimNewGuest for a guest that is registered from its files.
 	ClaimOrphan(ctx context.Context, spec specs.Spec) (release func(), _ error)
-	// ClaimName reserves a new name for a guest that this node owns. The caller must hold its operation lock.
+	// ClaimName reserves a new name for a guest that this node owns. The caller must hold its step lock.
 	ClaimName(ctx context.Context, g *guest.Guest, name string) error
 	// SyncNames fetches the guests whose names a claim has not ruled out.
 	SyncNames(ctx context.Context)
@@ -46,9 +46,9 @@ type Topology interface {
 	HighestEpochElsewhere(uuid string) uint64
 
 	// PrepareChange checks or chooses the partner that a guest needs with a changed spec. The caller must hold the
-	// guest's operation lock.
+	// guest's step lock.
 	PrepareChange(ctx context.Context, g *guest.Guest, old, spec specs.Spec, force bool) error
-	// RequestPartner acts on a new replica_on. The caller must hold the guest's operation lock.
+	// RequestPartner acts on a new replica_on. The caller must hold the guest's step lock.
 	RequestPartner(ctx context.Context, g *guest.Guest, node string, force bool) (warnings []string)
 	// PrepareDestination changes status.To from the guest's partner to the destination of a migration. Except in a dry
 	// run, it makes that node the partner.
