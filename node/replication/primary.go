@@ -52,7 +52,6 @@ type Primary struct {
 
 	copied atomic.Pointer[copiedDisk] // see CopyAddedDisk
 
-	seedMu sync.Mutex // held by SeedReplica
 	seed   atomic.Pointer[activeSeed]
 	seeded atomic.Pointer[string] // the node of the last completed seed
 

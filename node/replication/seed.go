@@ -95,12 +95,8 @@ func (s *Primary) attachStoppedSuccessor(ctx context.Context, err error) {
 	}
 }
 
-// copySeed completes options, and copies the disks.
+// copySeed completes options, and copies the disks. Its operation uses the guest's placement, so there is no second copy.
 func (s *Primary) copySeed(ctx context.Context, node string, options mirror.SeedOptions, progress func(mirror.State)) error {
-	if !s.seedMu.TryLock() {
-		return errors.New("its disks are being copied to another node already")
-	}
-	defer s.seedMu.Unlock()
 	began := s.guest.State()
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)

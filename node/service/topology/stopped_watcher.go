@@ -139,8 +139,7 @@ func (w *stoppedWatcher) observe(s *stoppedWatch, now state.State) bool {
 	if seen != s.seen {
 		s.seen, s.checkedAt, s.retryAt, s.askAt, s.needsResync = seen, time.Time{}, time.Time{}, time.Time{}, false
 	}
-	seedTarget, _ := s.guest.Primary.SeedProgress()
-	return seedTarget == "" && !time.Now().Before(s.retryAt)
+	return !time.Now().Before(s.retryAt)
 }
 
 func (w *stoppedWatcher) start(ctx context.Context, s *stoppedWatch, work func(context.Context, *stoppedWatch) error) {
