@@ -161,15 +161,7 @@ func (s *site) checkHistories() error {
 
 // awaitWrites waits until guests have acknowledged a number of writes since a time.
 func (s *site) awaitWrites(ctx context.Context, since time.Time, count int, ids ...string) error {
-	return s.await(ctx, func() error {
-		histories, err := s.histories()
-		for _, id := range ids {
-			if h := histories[id]; len(h) < count || h[len(h)-count].at.Before(since) || h[len(h)-1].letter != 'W' {
-				err = cmp.Or(err, fmt.Errorf("%s does not write", id))
-			}
-		}
-		return err
-	})
+	return s.await(ctx, func() error { return s.checkWrites(since, count, ids...) })
 }
 
 // check makes all final checks. The site must recover by itself, with facts that expect accepts. check then removes
@@ -332,12 +324,25 @@ func (s *site) checkFiles(v view) error {
 			}
 			// Only a replica that is in use learns of the removal of a disk.
 			isCurrent := h.Name == guest.Owner || guest.Replica != nil && guest.Replica.State == "synced"
-			if isCurrent && len(images) > len(guest.Disks) || h.Name != guest.Owner && h.Name != partner {
+			isInPair := h.Name == guest.Owner || h.Name == partner
+			if isInPair && isCurrent && len(images) > len(guest.Disks) || !isInPair && !s.hasSeed(h, guest) {
 				return fmt.Errorf("%s has a leftover file of %s among %q", h.Name, guest.Name, images)
 			}
 		}
 	}
 	return checkDiskSizes(v)
+}
+
+// hasSeed reports whether a host's copy of a guest is a seed that never became the replica. It stays for ten minutes, so that
+// the move can be repeated cheaply.
+func (s *site) hasSeed(h *lab.Host, guest api.VM) bool {
+	seeded := `"replication link attached".* seed=` + h.Name + ` guest=` + guest.UUID
+	assigned := `the replica of ` + guestID(guest.Name) + `\S* moves from node \S+ to node ` + h.Name
+	pattern, lines := regexp.MustCompile(`time=.*(`+seeded+`|`+assigned+`)`), []string{""}
+	for _, owner := range s.Nodes() {
+		lines = append(lines, pattern.FindAllString(string(lab.ReadFileFrom(owner.AgentLogPath(), s.logOffsets[owner])), -1)...)
+	}
+	return strings.HasSuffix(slices.Max(lines), guest.UUID)
 }
 
 func checkDiskSizes(v view) error {
