@@ -196,10 +196,10 @@ func (g subject) arrivalNotes() (notes string) {
 }
 
 func (g subject) missingLabel() string {
-	labels := g.site.host(g.Partner).Labels
+	labels, isKnown := g.site.host(g.Partner).Labels, g.site.Grown || g.OlderHost == "" // release 0.3.0 shows none in a pair
 	for _, label := range g.HostLabels {
 		key, value, _ := strings.Cut(label, "=")
-		if has, ok := labels[key]; g.site.Grown && (!ok || has != value) {
+		if has, ok := labels[key]; isKnown && (!ok || has != value) {
 			return label
 		}
 	}
@@ -228,6 +228,8 @@ func (g subject) whyNoDecision() string {
 		return "without a witness, fencing or bias there is no automatic failover"
 	case g.Vote.Name == "":
 		return cannot + "its pair has no third vote"
+	case g.isVoteShutDown():
+		return cannot + g.describeVote() + " was shut down"
 	case g.Vote.Silent:
 		return cannot + g.describeVote() + " does not answer"
 	case slices.Contains(partner.NoVoteWith, g.Owner):
@@ -238,6 +240,9 @@ func (g subject) whyNoDecision() string {
 	}
 	return ""
 }
+
+// isVoteShutDown is set before the vote's silence is noticed.
+func (g subject) isVoteShutDown() bool { return !g.Vote.IsWitness && g.site.host(g.Vote.Name).ShutDown }
 
 func (g subject) describeVote() string {
 	if g.Vote.IsWitness {
@@ -253,7 +258,7 @@ func (g subject) withoutPartner(failed string) Outcome {
 		return lost(Pauses, "it would pause without "+g.Partner+", because the fencing device of "+g.Owner+" does not work")
 	case !g.NeedsLease:
 		return survives(GoesOn, "it needs no lease")
-	case g.site.Mode == ha.ModeWitness && g.Vote.Name != "" && !g.Vote.Silent:
+	case g.site.Mode == ha.ModeWitness && g.Vote.Name != "" && !g.Vote.Silent && !g.isVoteShutDown():
 		return survives(GoesOn, g.Vote.Name+" confirms its lease"+g.etcdNote(failed))
 	}
 	return lost(Halts, "it would freeze without "+g.Partner+", because no voter would be left to confirm its lease")

@@ -36,11 +36,17 @@ func TestPlacementHolds(t *testing.T) {
 	c.waitForPair("one", c.A, third)
 	c.waitForPair("two", c.B, third)
 
-	if out := c.run(third, "node shutdown"); strings.Count(out, "has its replica on another node") != 2 {
-		t.Errorf("the shutdown has not moved both replicas:\n%s", out)
+	c.run(c.A, "--node c vm create three --memory 32M --disk size=16M --protection resume --start")
+	c.guests++
+	c.waitProtected()
+	if out := c.run(third, "node shutdown"); strings.Count(out, "has its replica on another node") != 3 {
+		t.Errorf("the shutdown has not moved all replicas:\n%s", out)
+	}
+	if out, _ := c.A.RunVmctl(t.Context(), "status"); !strings.Contains(out, "NOT PROTECTED") || !strings.Contains(out, "third vote c") {
+		t.Errorf("no vote is left for a failover, but:\n%s", out)
 	}
 	c.powerCut(third)
-	for _, name := range []string{"one", "two"} {
+	for _, name := range []string{"one", "two", "three"} {
 		if out := c.run(c.A, "vm show "+name); !strings.Contains(out, "synced") {
 			t.Errorf("%s is not protected:\n%s", name, out)
 		}
