@@ -3,8 +3,12 @@ package cluster
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
+	"strings"
 	"time"
 
+	"vmctl/node/events"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/store"
@@ -26,6 +30,9 @@ func (p *Peers) Settings() (map[string]records.Setting, error) {
 // at once, and a concurrent change becomes a conflict.
 func (p *Peers) ChangeSetting(key string, change records.SettingChange) (err error) {
 	ctx, x := context.Background(), p.Syncer // a change is short, and completes even if its client has left
+	if err := p.checkOlderNodesAnswer(ctx); err != nil {
+		return err
+	}
 	if !p.Members.IsGrown() || x.isJoining() {
 		p.SyncAllWithin(ctx, shareTimeout)
 	}
@@ -34,17 +41,50 @@ func (p *Peers) ChangeSetting(key string, change records.SettingChange) (err err
 	} else {
 		err = x.writer().ChangeSetting(key, change)
 	}
-	if err == nil && len(p.SyncAllWithin(ctx, shareTimeout)) < len(p.Names()) { // the user's next command may go to another node
+	if err != nil {
+		return err
+	}
+	if missed := p.missedOlderNodes(ctx); missed != "" {
+		x.monitor.journal.Record(events.Warning, "setting-replaced", "", fmt.Sprintf("the change of %s has not reached node %s, which runs vmctl 0.3.0. "+
+			"If the setting is changed there too before it arrives, one of the changes replaces the other", key, missed))
+	}
+	if len(p.SyncAllWithin(ctx, shareTimeout)) < len(p.Names()) { // the user's next command may go to another node
 		p.TriggerSync()
 	}
-	return err
+	return nil
+}
+
+// checkOlderNodesAnswer refuses a change that could meet one of release 0.3.0. That release keeps the later of two changes, and
+// discards the other before any node could report it.
+func (p *Peers) checkOlderNodesAnswer(ctx context.Context) error {
+	if missed := p.missedOlderNodes(ctx); missed != "" {
+		return model.Errorf(model.Unreachable, "node %s does not answer, and may run vmctl 0.3.0, which cannot merge this change with its own", missed).
+			WithHint("Run the command when it answers. If its host is lost, first run `vmctl cluster remove %s --confirm-off`.", missed)
+	}
+	return nil
+}
+
+// missedOlderNodes syncs with the nodes that are not known to merge settings, and names those with which that has failed.
+func (p *Peers) missedOlderNodes(ctx context.Context) string {
+	clusterID, _, _ := p.Cluster()
+	older := slices.DeleteFunc(p.Names(), func(node string) bool {
+		if p.Members.gate.IsAwaited(clusterID, node) {
+			return true
+		}
+		if info, received := p.KnownInfo(node); received {
+			return info.MergesSettings
+		}
+		return p.Members.gate.HasShownLineage(clusterID, node) // which survives a restart of this agent
+	})
+	synced := AskAll(older, func(node string) (string, error) { return node, p.SyncIfReachable(ctx, node) })
+	return strings.Join(slices.DeleteFunc(older, func(node string) bool { return slices.Contains(synced, node) }), " and ")
 }
 
 // CheckSettingsWritable returns the error with which ChangeSetting would refuse any change. It is for commands that have
 // other effects first.
 func (p *Peers) CheckSettingsWritable(ctx context.Context) error {
-	if !p.Members.IsGrown() {
-		return nil
+	if err := p.checkOlderNodesAnswer(ctx); err != nil || !p.Members.IsGrown() {
+		return err
 	}
 	writable := errors.New("writable")
 	err := p.Syncer.local.CommitSetting(ctx, records.KindCluster, func(records.Setting) (records.Setting, error) { return records.Setting{}, writable })
@@ -133,6 +173,3 @@ func mergeSettings(tx *store.Tx, node string, theirs SyncMessage, shared map[str
 	_, err := mergeTable(tx, records.Backups, results, nil)
 	return err
 }
-
-// MergesSettings reports whether the node records its changes of the tiebreaker and the timing as settings. Every release after 0.3.0 does.
-func (i NodeInfo) MergesSettings() bool { return i.KeepsWrites }

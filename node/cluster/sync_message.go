@@ -125,17 +125,20 @@ type NodeInfo struct {
 	QEMUVersion string       `msgpack:"qemu_version,omitempty"`
 	Console     *ConsoleInfo `msgpack:"console,omitempty"`
 
+	// MergesSettings is set if the node keeps the history of settings, and records its changes of the tiebreaker and the timing as settings.
+	MergesSettings bool `msgpack:"merges_settings,omitempty"`
 	// ConfigGeneration is the Gen of the pair's ha.ClusterConfig on the node, or 0 if it is unknown.
 	ConfigGeneration uint64 `msgpack:"config_generation,omitempty"`
 
 	// Seats is set if the node can be a member of a grown cluster. GrowBlocker says why its pair cannot grow.
 	Seats       bool   `msgpack:"seats,omitempty"`
 	GrowBlocker string `msgpack:"grow_blocker,omitempty"`
+	// Labels is empty in a pair if the node runs release 0.3.0.
+	Labels map[string]string `msgpack:"labels,omitempty"`
 	// The remaining fields are set only in a grown cluster.
-	Bridges []string          `msgpack:"bridges,omitempty"`
-	Labels  map[string]string `msgpack:"labels,omitempty"`
-	Load    float64           `msgpack:"load,omitempty"`  // the busy fraction of the CPUs
-	Seeds   []string          `msgpack:"seeds,omitempty"` // UUIDs of the guests whose disks are being copied ahead to the node
+	Bridges []string `msgpack:"bridges,omitempty"`
+	Load    float64  `msgpack:"load,omitempty"`  // the busy fraction of the CPUs
+	Seeds   []string `msgpack:"seeds,omitempty"` // UUIDs of the guests whose disks are being copied ahead to the node
 	// EndedSeats counts the node's lease records of former seats and of removed guests. Votes counts the
 	// records that it holds as a third vote.
 	EndedSeats int `msgpack:"ended_seats,omitempty"`

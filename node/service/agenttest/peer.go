@@ -110,6 +110,7 @@ func (n *Agent) pair() {
 func CurrentPeerInfo() cluster.NodeInfo {
 	return cluster.NodeInfo{
 		CPUs: 4, Memory: int64(testHostMemory), FreeDiskBytes: 1 << 40, GrowsReplicas: true, BuffersOutput: true, SpecFields: specs.SpecFieldsSinceRelease,
+		MergesSettings: true,
 	}
 }
 

@@ -63,7 +63,7 @@ func TestResolveSettingConflict(t *testing.T) {
 			value, err := msgpack.Marshal(device(location))
 			n.Must(err)
 			setting := records.Setting{}.Next(records.Author{Node: "b", Writer: "b"}, value, time.Now().AddDate(9, 0, 0))
-			n.SyncFromPeer(cluster.SyncMessage{Settings: map[string]records.Setting{"device/" + name: setting}})
+			n.SyncFromPeer(cluster.SyncMessage{Node: agenttest.CurrentPeerInfo(), Settings: map[string]records.Setting{"device/" + name: setting}})
 		}
 		resolve := func(setting, keep string) error {
 			return errorOf(conflicts.Resolve(t.Context(), api.Resolution{Setting: setting, Keep: keep}))

@@ -74,7 +74,7 @@ func (r *Reporter) Cluster(ctx context.Context) (api.Cluster, error) {
 	out := api.Cluster{Name: id.ClusterName, ID: id.Cluster, Mode: string(core.Cluster.Mode), Self: r.Node}
 	capacity := r.capacity.Input()
 	for _, m := range record.Members {
-		member := api.Member{Name: m.Name, Addr: m.Addr, Reachable: true}
+		member := api.Member{Name: m.Name, Addr: m.Addr, Reachable: true, Labels: r.labels}
 		if m.Name != r.Node {
 			member.Reachable, member.SeenAgo = lastContact(core, core.PeerLastSeen)
 			member.State, member.Paths = r.Peers.Monitor.MemberState(m.Name), viewPaths(r.Peers.Paths(m.Name))
@@ -82,6 +82,7 @@ func (r *Reporter) Cluster(ctx context.Context) (api.Cluster, error) {
 				member.Paths = nil // only nodes that share a guest watch their paths
 			}
 			info := r.Peers.Info(m.Name)
+			member.Labels = info.Labels
 			if member.Version, member.QEMU = info.Version, info.QEMUVersion; info.Console != nil {
 				member.Console = &api.ConsoleStatus{
 					URL: info.Console.URL, CertificateExpires: api.Time{Time: info.Console.Expires}, KeyPin: info.Console.KeyPin,
@@ -172,19 +173,19 @@ func (r *Reporter) describeGrown(out *api.Cluster, roster *records.Roster) {
 		m := &out.Members[i]
 		info := r.Peers.Info(m.Name)
 		if m.Name == r.Node {
-			info.EndedSeats, info.Votes, info.Labels = r.thirdVotes.EndedSeats(), r.votes.SeatCount(out.ID), r.labels
+			info.EndedSeats, info.Votes = r.thirdVotes.EndedSeats(), r.votes.SeatCount(out.ID)
 		} else if last := r.Peers.Presence.Of(m.Name).LastSeen(); last.IsZero() {
 			m.Reachable = false
 		} else {
 			m.Reachable, m.SeenAgo = r.Peers.Presence.IsPresent(m.Name), new(time.Since(last).Seconds())
 		}
-		m.EndedSeats, m.Votes, m.Labels = info.EndedSeats, info.Votes, info.Labels
+		m.EndedSeats, m.Votes = info.EndedSeats, info.Votes
 	}
 }
 
 // Advertise adds the state of the membership to the node's info, and what the other nodes of a grown cluster need to place their guests.
 func (r *Reporter) Advertise(info *cluster.NodeInfo) {
-	info.Seats, info.GrowBlocker, info.Labels = true, r.GrowBlocker(), r.labels
+	info.Seats, info.MergesSettings, info.GrowBlocker, info.Labels = true, true, r.GrowBlocker(), r.labels
 	info.ConfigGeneration = r.ConfigGeneration(context.Background())
 	id := r.Peers.Members.Identity()
 	if id == nil || !r.Peers.Members.IsGrown() {

@@ -207,6 +207,21 @@ func (g *Gate) Require(cluster, name string, installation uint64) {
 	}
 }
 
+// HasShownLineage reports whether the present host of a name has ever run a later release than 0.3.0.
+func (g *Gate) HasShownLineage(cluster, name string) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.clusters[cluster][name].Run.ID != 0
+}
+
+// IsAwaited reports whether the former host of a name is shut out, and no new one has connected yet.
+func (g *Gate) IsAwaited(cluster, name string) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	known := g.clusters[cluster][name]
+	return known.Installation > 0 && known.Serial == ""
+}
+
 // Admit implements transport.Gate.
 func (g *Gate) Admit(remote transport.Remote) (context.Context, wire.Progress, error) {
 	a, err := g.admit(remote)
