@@ -100,3 +100,11 @@ func (w *Witness) Guests() (ids []GuestID) {
 	}
 	return ids
 }
+
+// Records returns the witness's records.
+func (w *Witness) Records() (records []GuestRecord) {
+	for i := range w.guests {
+		records = append(records, w.guests[i].rec)
+	}
+	return records
+}

@@ -51,3 +51,18 @@ func (d *Driver) Pairs(ctx context.Context) (pairs []PairStatus, err error) {
 	})
 	return pairs, err
 }
+
+// ReliesOn returns the IDs of all records for which this node may still need a voter, including those of ended seats.
+func (d *Driver) ReliesOn(ctx context.Context, voter ha.NodeID) (ids []ha.GuestID, err error) {
+	err = d.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {
+		for _, partner := range d.engine.Partners() {
+			status := d.engine.Core(partner).Status()
+			for _, g := range status.Guests {
+				if status.Cluster.Witness == voter || g.Arbiter == voter || g.Bound == voter {
+					ids = append(ids, g.Guest)
+				}
+			}
+		}
+	})
+	return ids, err
+}

@@ -24,9 +24,10 @@ type cluster struct {
 	// its connection drops, so goroutines do not pile up behind a stalled disk.
 	busy          chan struct{}
 	pairs         map[pair]*ha.Witness
-	expelled      map[string]bool     // nil for a single pair
-	retired       map[retirement]bool // nil for a single pair
-	installations map[string]uint64   // see records.Roster; nil for a single pair
+	expelled      map[string]bool                // nil for a single pair
+	retired       map[retirement]bool            // nil for a single pair
+	installations map[string]uint64              // see records.Roster; nil for a single pair
+	released      map[ha.NodeID][]ha.GuestRecord // by node; only for a single pair
 	voterID       ha.NodeID
 }
 

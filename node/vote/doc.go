@@ -12,6 +12,7 @@
 //     every lease from before that start has expired.
 //   - A seat is forgotten only when each host of its pair has retired it or is expelled, because a
 //     voter grants a lease for any seat that it does not know.
+//   - For the same reason, a sweep deletes a record of a single pair only when both its nodes have released it.
 //   - An expelled host never gets a vote again, even if another host takes its name.
 //   - A cluster that waits for the disk does not delay another cluster's renewals that need no write.
 package vote

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/ha"
 	"vmctl/ha/wire"
 	"vmctl/node/vote"
 	"vmctl/store"
@@ -187,7 +188,7 @@ func TestSweepClient(t *testing.T) {
 			t.Fatalf("the voter holds %v", held)
 		}
 		return held[:1]
-	}))
+	}, func() ([]ha.GuestID, error) { return nil, nil }))
 	v.expectKeys("shop/a/b/h#1")
 }
 

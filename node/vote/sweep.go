@@ -25,6 +25,12 @@ type sweepRequest struct {
 	Retired  []Seat   `msgpack:"retired,omitempty"`
 	// Installations says which host of each name the sender knows; see records.Roster.
 	Installations map[string]uint64 `msgpack:"installations,omitempty"`
+	// Relied lists all records of a single pair that the sender still needs. It is nil in the first request, and from release 0.3.0.
+	Relied *reliedRecords `msgpack:"relied,omitempty"`
+}
+
+type reliedRecords struct {
+	IDs []ha.GuestID `msgpack:"ids"`
 }
 
 // retirement records that a node will never use a seat again.
@@ -33,26 +39,39 @@ type retirement struct {
 	seat Seat
 }
 
-// Sweep tells a voter which nodes are expelled, and which of its records this node has retired.
-func Sweep(conn *wire.Conn, expelled []string, installations map[string]uint64, retiredOf func([]Seat) []Seat) error {
+// Sweep tells a voter which nodes are expelled, and which of its records this node has retired. reliedOn returns the records for which
+// this node needs the voter as the witness of a single pair.
+func Sweep(conn *wire.Conn, expelled []string, installations map[string]uint64, retiredOf func([]Seat) []Seat, reliedOn func() ([]ha.GuestID, error)) error {
 	var held []Seat
 	if err := transport.Call(conn, sweepRequest{Expelled: expelled, Installations: installations}, &held); err != nil {
 		return err
 	}
-	return transport.Call(conn, sweepRequest{Retired: retiredOf(held)}, &held)
+	relied, err := reliedOn()
+	if err != nil {
+		return err
+	}
+	return transport.Call(conn, sweepRequest{Retired: retiredOf(held), Relied: &reliedRecords{relied}}, &held)
 }
 
 func (s *Service) serveSweep(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(linkTimeout, linkTimeout)
 	conn.LimitReceivedFrameSize(maxFrame)
 	c, err := s.cluster(hello.Cluster)
+	single := s.singlePairOf(hello.Cluster)
+	var records []ha.GuestRecord // of the single pair, as of the first answer
 	for call := 0; call < 2 && err == nil; call++ {
 		var request sweepRequest
 		err = transport.ServeCall(conn, &request, func() (any, error) {
 			if c.isFormerHost(hello) {
 				return nil, errExpelled
 			}
-			return c.sweep(hello.Node, request)
+			held, err := c.sweep(hello.Node, request)
+			if err == nil && single != nil && request.Relied == nil {
+				records = single.pairRecords()
+			} else if err == nil && single != nil {
+				single.release(ha.NodeID(hello.Node), records, request.Relied.IDs)
+			}
+			return held, err
 		})
 	}
 	if err != nil {

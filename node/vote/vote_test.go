@@ -105,3 +105,34 @@ func TestANewHostTakesAnExpelledName(t *testing.T) {
 		t.Errorf("the voter has expelled %v, and knows the installations %v", c.expelled, c.installations)
 	}
 }
+
+func TestAPairsRecordIsForgottenWhenNeitherNodeReliesOnIt(t *testing.T) {
+	db, used := votedFor(t, "g#1"), []ha.GuestID{"g"}
+	open := func() *cluster {
+		s := &Service{DB: db, ID: ID("w"), StartCount: 1, Log: slog.New(slog.DiscardHandler)}
+		if err := s.OpenSinglePair("shop", "shop", grownLimits); err != nil {
+			t.Fatal(err)
+		}
+		return s.singlePairs["shop"]
+	}
+	c, beat := open(), renewal("g")
+	renew := func() {
+		beat.Seq, beat.Renewals[0].Rev = beat.Seq+1, beat.Renewals[0].Rev+1
+		if _, err := c.handle(singlePair, beat); err != nil {
+			t.Fatal(err)
+		}
+	}
+	release := func(node ha.NodeID, relied []ha.GuestID, left int) {
+		t.Helper()
+		if c.release(node, c.pairRecords(), relied); open().seatCount() != left {
+			t.Fatalf("after the sweep of %s, %d records are stored, want %d", node, open().seatCount(), left)
+		}
+	}
+	renew()
+	release("a", nil, 1)
+	release("d", nil, 1)
+	release("b", used, 1)
+	renew() // a's word was about an earlier version
+	release("b", nil, 1)
+	release("a", nil, 0)
+}

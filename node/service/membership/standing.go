@@ -71,13 +71,10 @@ func (s *Service) stopGuests() {
 // callVoters shows this node's lineage to every other node and to the witness. It returns those that have nothing against it,
 // and whether that is all of them. A single one may be all that the original of a clone needs for its leases.
 func (s *Service) callVoters(ctx context.Context) (confirmed []string, isUnanimous bool) {
-	voters, witness := s.Peers.Names(), ""
-	if roster := s.Peers.Members.Roster(); roster.IsActive() {
-		witness = roster.Witness
-	} else if core, err := s.core.GuestStatus(ctx, ""); err != nil {
+	voters := s.Peers.Names()
+	witness, err := currentWitness(ctx, s.Peers.Members, s.core)
+	if err != nil {
 		return nil, false
-	} else if core.Cluster.Mode == ha.ModeWitness {
-		witness = string(core.Cluster.Witness)
 	}
 	if witness != "" {
 		voters = append(voters, witness)

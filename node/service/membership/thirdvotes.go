@@ -46,8 +46,9 @@ func NewThirdVotes(base service.Base, core *lease.Driver) *ThirdVotes {
 	return &ThirdVotes{Base: base, core: core}
 }
 
-// Run maintains the pairs until ctx is done. It does nothing unless the cluster has grown.
+// Run maintains the pairs until ctx is done. Unless the cluster has grown, it only sweeps the witnesses.
 func (t *ThirdVotes) Run(ctx context.Context) {
+	defer task.Start(ctx, t.sweepWitnesses)()
 	t.Peers.Members.AwaitRoster(ctx)
 	defer task.Start(ctx, t.sweepVoters)()
 	task.Every(ctx, watchInterval, func() {
@@ -213,17 +214,60 @@ func (t *ThirdVotes) sweepVoters(ctx context.Context) {
 		return t.Peers.Names()
 	}, func(ctx context.Context, voter string) {
 		for ; ctx.Err() == nil; wait.Sleep(ctx, sweepInterval) {
-			if roster := t.Peers.Members.Roster(); t.sweep(ctx, roster, voter) == nil && voter == roster.Witness {
+			if roster := t.Peers.Members.Roster(); roster.IsActive() && t.sweep(ctx, roster, voter) == nil && voter == roster.Witness {
 				t.witnessSeen.Store(time.Now())
 			}
 		}
 	})
 }
 
-func (t *ThirdVotes) sweep(ctx context.Context, roster *records.Roster, voter string) error {
-	if !roster.IsActive() {
-		return cluster.NotInClusterError("sweep")
+// The witnesses are swept after the agent's start and after a change of the tiebreaker, at intervals that double between these limits.
+const firstWitnessSweep, lastWitnessSweep = 5 * time.Second, 7 * 24 * time.Hour
+
+// sweepWitnesses has all witnesses that the cluster has ever had forget what it no longer needs of them.
+func (t *ThirdVotes) sweepWitnesses(ctx context.Context) {
+	type tiebreaker struct {
+		isGrown bool
+		witness string
 	}
+	var last tiebreaker
+	delay, since := firstWitnessSweep, time.Now()
+	task.Every(ctx, time.Second, func() {
+		record, _ := t.Peers.Members.MembershipAndTLSIdentity()
+		if len(record.Witnesses) == 0 || !t.Peers.Members.HasPeers() {
+			return
+		}
+		witness, err := currentWitness(ctx, t.Peers.Members, t.core)
+		now, roster := tiebreaker{record.Roster.IsActive(), witness}, record.Roster
+		if err == nil && now != last {
+			last, delay, since = now, firstWitnessSweep, time.Now()
+		}
+		if time.Since(since) < delay || delay > lastWitnessSweep {
+			return
+		}
+		if !now.isGrown {
+			roster = &records.Roster{}
+		}
+		for _, w := range record.Witnesses {
+			_ = t.sweep(ctx, roster, w.ID) // a former witness may be gone
+		}
+		delay *= 2
+	})
+}
+
+// currentWitness returns the ID of the cluster's witness, or "".
+func currentWitness(ctx context.Context, members *cluster.Members, core *lease.Driver) (string, error) {
+	if roster := members.Roster(); roster.IsActive() {
+		return roster.Witness, nil
+	}
+	status, err := core.GuestStatus(ctx, "")
+	if status.Cluster.Mode != ha.ModeWitness {
+		return "", err
+	}
+	return string(status.Cluster.Witness), err
+}
+
+func (t *ThirdVotes) sweep(ctx context.Context, roster *records.Roster, voter string) error {
 	conn, err := t.Peers.Members.DialThirdVote(ctx, voter, vote.PurposeSweep, "")
 	if err != nil {
 		return err
@@ -241,5 +285,5 @@ func (t *ThirdVotes) sweep(ctx context.Context, roster *records.Roster, voter st
 			}
 		}
 		return retired
-	})
+	}, func() ([]ha.GuestID, error) { return t.core.ReliesOn(ctx, ha.NodeID(voter)) })
 }
