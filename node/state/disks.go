@@ -80,6 +80,9 @@ func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 		Dir: g.Layout.State, ActivityLogFileName: filepath.Base(g.Layout.ActivityLogPath()), Guest: g.ID, Log: g.Log,
 		BootID: vm.HostBootID(), BootTime: time.Now().Add(-time.Duration(boottime.NowNS())),
 		GuestRanSinceReplica: local.Epoch != 0, ImagePath: g.diskPath, ReferencedFiles: g.referencedFiles, OnWrite: g.host.OnDiskWrite,
+		IsRemoved: func(name string) bool {
+			return !slices.ContainsFunc(g.Spec().Disks, func(d specs.Disk) bool { return d.Name == name })
+		},
 	})
 }
 

@@ -26,3 +26,20 @@ func TestUnrecordedUserFileGetsItsNameBack(t *testing.T) {
 		}
 	}
 }
+
+// TestRemovedDiskIsNoEdit covers a ledger that was not stored between the removal of a disk and a power cut.
+func TestRemovedDiskIsNoEdit(t *testing.T) {
+	g, kept, removed := statetest.NewGuest(t, "a"), specs.Disk{Name: "d0", Format: specs.FormatRaw}, specs.Disk{Name: "d1", Format: specs.FormatRaw}
+	g.SetDisks(kept, removed)
+	err := os.MkdirAll(g.Layout.DisksDir(), 0o700)
+	err = errors.Join(err, os.WriteFile(g.DiskFile(kept).Path, nil, 0o600), os.WriteFile(g.DiskFile(removed).Path, nil, 0o600))
+	g.Ledger().SetDiskSizes(map[string]int64{"d0": 0, "d1": 0})
+	g.SetDisks(kept)
+	if err := errors.Join(err, os.Remove(g.DiskFile(removed).Path)); err != nil {
+		t.Fatal(err)
+	}
+	g.Ledger().InvalidateModifiedImages()
+	if edited, err := g.Ledger().HasEditedImages([]string{"d0"}); edited || err != nil {
+		t.Errorf("the remaining disk counts as edited: %t (error: %v)", edited, err)
+	}
+}

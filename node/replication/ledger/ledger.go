@@ -22,6 +22,8 @@ type Options struct {
 	BootTime time.Time
 	// ImagePath returns the image file of a disk.
 	ImagePath func(disk string) string
+	// IsRemoved, if set, reports whether the guest has lost a disk, whose image may then be deleted.
+	IsRemoved func(disk string) bool
 	// ReferencedFiles, if set, returns the files that a disk's image refers to: external data
 	// files, which QEMU writes to, and backing files.
 	ReferencedFiles func(disk string) (data, backing []string)

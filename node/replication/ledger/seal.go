@@ -75,6 +75,9 @@ func (l *Ledger) InvalidateModifiedImages() {
 func (l *Ledger) checkSeals() (tampered bool) {
 	for disk, e := range l.disks {
 		switch now := l.stat(disk); {
+		case now.File == "" && l.opts.IsRemoved != nil && l.opts.IsRemoved(disk):
+			l.forget(disk)
+			continue
 		case now.File != e.Seal.File || now.File == "":
 			l.Reason = fmt.Sprintf("disk %s is in another file", disk)
 		case l.isModified(e, now):
