@@ -111,7 +111,7 @@ func checkAgreement(status, first api.Status) error {
 
 func (s *site) checkHealth(status api.Status, inMaintenance bool) error {
 	node, cluster := status.Node.Name, status.Cluster
-	isProtected := func(v api.VM) bool { return v.Run && v.Protection.Level != specs.ProtectNone }
+	isProtected := func(v api.VM) bool { return v.Protection.Level != specs.ProtectNone }
 	if !inMaintenance && !status.Protected && slices.ContainsFunc(status.VMs, isProtected) {
 		return fmt.Errorf("%s does not report PROTECTED: %s", node, status.Summary)
 	}
@@ -139,8 +139,18 @@ func checkDesiredState(v api.VM, inMaintenance bool) error {
 		return fmt.Errorf("%s is still being migrated or restored", v.Name)
 	case v.Run && !inMaintenance && v.Covered() != v.Protection.Level && v.Protection.Level != specs.ProtectNone:
 		return fmt.Errorf("%s has only the protection %s: %+v", v.Name, v.Covered(), v.Replica)
+	case !inMaintenance && v.Protection.Level != specs.ProtectNone && currentReplica(v) == "":
+		return fmt.Errorf("%s has no current replica: %+v", v.Name, v.Redundancy)
 	}
 	return nil
+}
+
+// currentReplica returns the host that has an in-sync replica of a guest, which may be stopped, or "".
+func currentReplica(v api.VM) string {
+	if v.Protection.Level == specs.ProtectNone || v.Redundancy == nil || !v.Redundancy.ReplicaCurrent {
+		return ""
+	}
+	return v.Redundancy.Partner
 }
 
 func (s *site) noteCheckpoint(v api.VM) {
@@ -238,11 +248,11 @@ func (s *site) verifyReplica(ctx context.Context, v api.VM) error {
 // compareStoppedReplicas compares the files, because a start would repair the replica unnoticed.
 func (s *site) compareStoppedReplicas(ctx context.Context, v view) error {
 	for _, guest := range v.guests {
-		if guest.Run || guest.Replica == nil || guest.Replica.State != "synced" || guest.Protection.Level == specs.ProtectNone {
+		if guest.Run || currentReplica(guest) == "" {
 			continue
 		}
 		for _, d := range guest.Disks {
-			images := s.imagesOf(s.Node(guest.Replica.Node), guest.UUID)
+			images := s.imagesOf(s.Node(currentReplica(guest)), guest.UUID)
 			if !slices.ContainsFunc(images, func(image string) bool {
 				return strings.Contains(filepath.Base(image), d.Name) && exec.CommandContext(ctx, "qemu-img", "compare", "-U", d.Path, image).Run() == nil
 			}) {
@@ -253,8 +263,8 @@ func (s *site) compareStoppedReplicas(ctx context.Context, v view) error {
 	return nil
 }
 
-// checkDiverged accepts diverged disks only on a host that has run the guest. That host must have failed, or its successor
-// must have lost its power, and with it the writes that were not flushed yet.
+// checkDiverged accepts diverged disks only on a host that has run the guest, or has lost it to a takeover. That host must have
+// failed, or its successor must have lost its power, and with it the writes that were not flushed yet.
 func (s *site) checkDiverged(v view) error {
 	for _, guest := range v.guests {
 		for _, diverged := range guest.Kept {
@@ -263,7 +273,8 @@ func (s *site) checkDiverged(v view) error {
 				return err
 			}
 			hasRun := slices.ContainsFunc(traces, func(t lab.SerialTrace) bool { return t.HasRun && guestID(t.Guest) == guestID(guest.Name) })
-			if !s.failed[diverged.Node] && !s.wasCut[guest.Owner] || !hasRun {
+			wasTakenOver := len(s.logLines(`takes the stopped guest `+guestID(guest.Name)+`\S* over from node `+diverged.Node)) > 0
+			if !s.failed[diverged.Node] && !s.wasCut[guest.Owner] || !hasRun && !wasTakenOver {
 				return fmt.Errorf("%s has false diverged disks: %+v", guest.Name, diverged)
 			}
 		}
@@ -314,8 +325,8 @@ func (s *site) checkFiles(v view) error {
 	}
 	for _, guest := range v.guests {
 		partner := ""
-		if guest.Replica != nil {
-			partner = guest.Replica.Node
+		if guest.Protection.Level != specs.ProtectNone && guest.Redundancy != nil {
+			partner = guest.Redundancy.Partner
 		}
 		for _, h := range s.Nodes() {
 			images := s.imagesOf(h, guest.UUID)
@@ -323,7 +334,7 @@ func (s *site) checkFiles(v view) error {
 				continue
 			}
 			// Only a replica that is in use learns of the removal of a disk.
-			isCurrent := h.Name == guest.Owner || guest.Replica != nil && guest.Replica.State == "synced"
+			isCurrent := h.Name == guest.Owner || h.Name == currentReplica(guest)
 			isInPair := h.Name == guest.Owner || h.Name == partner
 			if isInPair && isCurrent && len(images) > len(guest.Disks) || !isInPair && !s.hasSeed(h, guest) {
 				return fmt.Errorf("%s has a leftover file of %s among %q", h.Name, guest.Name, images)
@@ -338,11 +349,17 @@ func (s *site) checkFiles(v view) error {
 func (s *site) hasSeed(h *lab.Host, guest api.VM) bool {
 	seeded := `"replication link attached".* seed=` + h.Name + ` guest=` + guest.UUID
 	assigned := `the replica of ` + guestID(guest.Name) + `\S* moves from node \S+ to node ` + h.Name
-	pattern, lines := regexp.MustCompile(`time=.*(`+seeded+`|`+assigned+`)`), []string{""}
-	for _, owner := range s.Nodes() {
-		lines = append(lines, pattern.FindAllString(string(lab.ReadFileFrom(owner.AgentLogPath(), s.logOffsets[owner])), -1)...)
+	lines := s.logLines(seeded + `|` + assigned)
+	return len(lines) > 0 && strings.HasSuffix(slices.Max(lines), guest.UUID)
+}
+
+// logLines returns the scenario's log lines of all nodes that match a pattern, from their time to the end of the match.
+func (s *site) logLines(pattern string) (lines []string) {
+	line := regexp.MustCompile(`time=.*(` + pattern + `)`)
+	for _, h := range s.Nodes() {
+		lines = append(lines, line.FindAllString(string(lab.ReadFileFrom(h.AgentLogPath(), s.logOffsets[h])), -1)...)
 	}
-	return strings.HasSuffix(slices.Max(lines), guest.UUID)
+	return lines
 }
 
 func checkDiskSizes(v view) error {

@@ -49,9 +49,7 @@ func (f facts) addGuest(v api.VM, restores int) error {
 	if restores > 0 {
 		f[id+"/restored"] = yes
 	}
-	if v.Replica != nil {
-		f[id+"/replica"] = v.Replica.Node
-	}
+	f[id+"/replica"] = currentReplica(v)
 	for _, d := range spec.Disks {
 		f[id+"/"+d.Name] = fmt.Sprint(int64(d.Size))
 	}

@@ -155,8 +155,8 @@ func (r *pointRecorder) describe(host string, call stoppedCall) (_ stepKind, sub
 	kind, path := call.file()
 	if announcement, found := strings.CutPrefix(path, announcementPrefix); found {
 		words := strings.Split(announcement, " ")
-		if len(words) == 4 {
-			return send, r.describeMessage(words[1], words[2], words[3])
+		if n := len(words); words[0] == string(send) && n >= 4 { // the name of a type may have spaces
+			return send, r.describeMessage(strings.Join(words[1:n-2], ""), words[n-2], words[n-1])
 		}
 		return commit, words[len(words)-1]
 	}
