@@ -105,7 +105,7 @@ func (a agentForGuests) IsNodeShuttingDown() bool { return a.n.base.Self.IsDown(
 
 func (a agentForGuests) OnRecordWritten() { a.n.prober.UpdateTargets() }
 
-func (a agentForGuests) OnDiskWrite() { a.n.base.Peers.Members.Gate().NoteDiskWrite() }
+func (a agentForGuests) OnDiskWrite() { a.n.base.Peers.NoteDiskWrite() }
 
 func (a agentForGuests) OpenBackupStore(ctx context.Context, target string) (*snapshot.Store, error) {
 	return a.repos.OpenTargetStore(ctx, target)

@@ -176,10 +176,9 @@ func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
 // runTasks starts the background goroutines, which run until ctx is done.
 func (n *Node) runTasks(ctx context.Context, peerSockets cluster.Sockets) {
 	links := n.base.Peers.NewLeaseLinks(ctx)
-	members := n.base.Peers.Members
-	n.handlers[lease.ConnectionPurpose] = members.AfterVetting(links.Serve)
-	n.handlers[vote.PurposeVote] = members.AfterVetting(n.handlers[vote.PurposeVote])
-	n.core.CountVote = func(tx *store.Tx) error { return members.Gate().CountVote(tx, "") }
+	n.handlers[lease.ConnectionPurpose] = n.base.Peers.AfterVetting(links.Serve)
+	n.handlers[vote.PurposeVote] = n.base.Peers.AfterVetting(n.handlers[vote.PurposeVote])
+	n.core.CountVote = n.base.Peers.CountVote
 	n.handlers[cluster.ConnPurposeDirectory] = n.base.Peers.ServeDirectory
 	n.run(n.base.Peers.SearchLostNodes, n.membership.WatchStanding, n.membership.MaintainEtcd)
 	handlers := lease.Handlers{

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/transport"
 	"vmctl/node/transport/lineage"
 	"vmctl/node/vote"
+	"vmctl/store"
 )
 
 // StartGate begins this agent's run, given the path of its database. It must precede every connection.
@@ -34,6 +35,12 @@ func (m *Members) IsTrusted() bool { return m.gate.Standing() == lineage.Trusted
 
 // IsTrusted is like Members.IsTrusted. A node that is not must also leave backup targets and virtual IPs alone.
 func (p *Peers) IsTrusted() bool { return p.Members.IsTrusted() }
+
+// CountVote makes a transaction that stores a vote tell this state directory from its older copies.
+func (p *Peers) CountVote(tx *store.Tx) error { return p.Members.gate.CountVote(tx, "") }
+
+// NoteDiskWrite does the same for a write to a replicated disk, within a second. It does not block.
+func (p *Peers) NoteDiskWrite() { p.Members.gate.NoteDiskWrite() }
 
 // Refusal says that this node has refused a host that uses the name of a node or the ID of a witness.
 type Refusal struct {
@@ -154,9 +161,9 @@ func (showOnly) Admit(transport.Remote) (context.Context, wire.Progress, error) 
 }
 
 // AfterVetting delays a handler of votes until the other voters have had their chance to refuse this node.
-func (m *Members) AfterVetting(handler transport.ConnHandler) transport.ConnHandler {
+func (p *Peers) AfterVetting(handler transport.ConnHandler) transport.ConnHandler {
 	return func(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
-		m.gate.AwaitVetting(ctx)
+		p.Members.gate.AwaitVetting(ctx)
 		handler(ctx, conn, hello)
 	}
 }
