@@ -86,7 +86,10 @@ func (s *Secondary) newImagesNextTo(moved []records.RelocatedDisk) (images []rec
 		if info, err := os.Stat(dir); err != nil || !info.IsDir() || !s.isExternal(d) || disk.IsHostDevice(d.Path) {
 			continue
 		}
-		path := pool.NewFile(dir, s.guest.Spec(), d.Name, specs.FormatRaw).Path
+		path := vm.UnusedDiskPath(dir, s.guest.Name()+"-"+d.Name, specs.FormatRaw)
+		if s.host.Pools.Of(d.Path) != "" {
+			path = pool.NewFile(dir, s.guest.Spec(), d.Name, specs.FormatRaw).Path
+		}
 		images = append(images, records.RelocatedDisk{Name: d.Name, Path: path, Format: specs.FormatRaw})
 	}
 	return images

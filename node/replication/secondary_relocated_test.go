@@ -60,15 +60,14 @@ func TestRelocatedDiskBecomesReplica(t *testing.T) {
 // removed with the other diverged disks, and that the new replica is in the same directory.
 func TestRelocatedDiskIsPreserved(t *testing.T) {
 	s, dir := newWithRelocatedDisk(t, specs.FormatQcow2)
-	statetest.SetState(s.guest, func(s *statetest.StateFields) { s.Record.Spec.UUID = statetest.ID })
-	old, newImage := filepath.Join(dir, "web-d1.qcow2"), "web-d1-11111111.raw"
+	old := filepath.Join(dir, "web-d1.qcow2")
 	if err := os.WriteFile(old, bytes.Repeat([]byte{7}, 3<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)}); err != nil {
 		t.Fatal(err)
 	}
-	if now := s.replicaDisk("d1"); now != filepath.Join(dir, newImage) {
+	if now := s.replicaDisk("d1"); now != filepath.Join(dir, "web-d1.raw") {
 		t.Errorf("the replica's disk is %s", now)
 	}
 	list, err := s.Diverged.List()
@@ -82,7 +81,7 @@ func TestRelocatedDiskIsPreserved(t *testing.T) {
 	if err := s.Diverged.Remove(list[i], "of the test"); err != nil {
 		t.Fatal(err)
 	}
-	if files := dirNames(t, dir); slices.Contains(files, "web-d1.qcow2") || !slices.Contains(files, newImage) {
+	if files := dirNames(t, dir); slices.Contains(files, "web-d1.qcow2") || !slices.Contains(files, "web-d1.raw") {
 		t.Errorf("leftover files: %v", files)
 	}
 }
