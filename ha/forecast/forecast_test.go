@@ -91,12 +91,12 @@ func TestOutcomes(t *testing.T) {
 		"whose older host shows none": {
 			func(s *Site, g *Guest) { s.Grown, g.HostLabels, g.OlderHost = false, []string{"x=1"}, "b" }, powerA, Resumes, "", false, true,
 		},
-		"a third vote that shuts down": {func(s *Site, _ *Guest) { s.Hosts[2].ShutDown = true }, powerA, StaysDown, "its third vote c was shut down", true, false},
-		"and then the partner":         {func(s *Site, _ *Guest) { s.Hosts[2].ShutDown = true }, powerB, Halts, "no voter would be left", true, false},
-		"etcd's only member":           {func(s *Site, _ *Guest) { s.Etcd = s.Etcd[:1] }, powerA, Resumes, "etcd would have no quorum", false, true},
-		"one file server":              {func(_ *Site, g *Guest) { g.CommonStorage = "nas has both" }, Failure{Disk, "a"}, Pauses, "nas has both", true, false},
-		"shared storage":               {func(_ *Site, g *Guest) { g.SharedPools = []string{"san"} }, Failure{Disk, "a"}, Boots, "shared storage", false, true},
-		"a single bridge":              {func(_ *Site, g *Guest) { g.Paths = g.Paths[1:] }, Failure{Uplink, "a"}, Isolated, "the same bridge", false, true},
+		"a vote that shuts down": {func(s *Site, _ *Guest) { s.Hosts[2].ShutDown = true }, powerA, StaysDown, "vote c was shut down", true, false},
+		"and then the partner":   {func(s *Site, _ *Guest) { s.Hosts[2].ShutDown = true }, powerB, Halts, "no voter would be left", true, false},
+		"etcd's only member":     {func(s *Site, _ *Guest) { s.Etcd = s.Etcd[:1] }, powerA, Resumes, "etcd would have no quorum", false, true},
+		"one file server":        {func(_ *Site, g *Guest) { g.CommonStorage = "nas has both" }, Failure{Disk, "a"}, Pauses, "nas has both", true, false},
+		"shared storage":         {func(_ *Site, g *Guest) { g.SharedPools = []string{"san"} }, Failure{Disk, "a"}, Boots, "shared storage", false, true},
+		"a single bridge":        {func(_ *Site, g *Guest) { g.Paths = g.Paths[1:] }, Failure{Uplink, "a"}, Isolated, "the same bridge", false, true},
 		"a cable for heartbeats": {
 			func(_ *Site, g *Guest) { g.Paths[0].HeartbeatOnly = true }, Failure{Uplink, "a"}, Unreachable, "reserved for heartbeats", true, false,
 		},
