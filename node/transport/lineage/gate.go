@@ -99,7 +99,7 @@ func (g *Gate) Start(place Place, isReliedOn bool) error {
 		if len(runs) > 0 {
 			next.Pulse += runs[len(runs)-1].Pulse
 		}
-		g.own = ownRecord{Runs: append(runs[max(0, len(runs)+1-maxRuns):], next), Place: place, RefusedBy: row.Value.RefusedBy}
+		g.own = ownRecord{Runs: append(runs[max(0, len(runs)+1-maxRuns):], next), Place: place.after(row.Value.Place), RefusedBy: row.Value.RefusedBy}
 		g.started, g.hasRebooted = time.Now(), differs(row.Value.Place.Boot, place.Boot)
 		if g.shown = g.own.Runs; isReliedOn {
 			g.own.Standing = row.Value.standingAt(place)

@@ -3,6 +3,7 @@ package lineage
 import (
 	"cmp"
 	"errors"
+	"os"
 	"path/filepath"
 	"testing"
 	"testing/synctest"
@@ -245,4 +246,58 @@ func TestMoveIsNotConfirmedWhileTheOriginalHasLeases(t *testing.T) {
 		_, err := connect(clone, "a", w)
 		wantCode(t, err, CodeConfirmed)
 	})
+}
+
+// TestHonestRestartsAreTrusted opens one database at a series of places, each after a power cut.
+func TestHonestRestartsAreTrusted(t *testing.T) {
+	for what, places := range map[string][]Place{
+		"Btrfs replays its log":        {{File: "1", Inode: "257.9"}, {File: "2", Inode: "257.9"}, {File: "3", Inode: "257.9"}},
+		"the NICs appear in any order": {{NICs: []string{"n1", "n2"}}, {NICs: []string{"n1"}}, {NICs: []string{"n2"}}},
+		"a bond hides a NIC":           {{Boot: "1", NICs: []string{"n1"}}, {Boot: "1", NICs: []string{"usb"}}, {Boot: "2", NICs: []string{"n1"}}},
+	} {
+		db := openDB(t)
+		for _, place := range places {
+			if got := start(t, db, place).Standing(); got != Trusted {
+				t.Errorf("%s: at %+v, the standing is %q", what, place, got)
+			}
+		}
+	}
+}
+
+// TestCopiesAreNotTrusted checks what the last place of a series makes of a database.
+func TestCopiesAreNotTrusted(t *testing.T) {
+	for what, c := range map[string]struct {
+		places []Place
+		want   Standing
+	}{
+		"a copy that reuses the inode":            {[]Place{{File: "1", Inode: "257.9"}, {File: "2", Inode: "257.10"}}, Copied},
+		"a clone of a moved host":                 {[]Place{{NICs: []string{"n1"}}, {NICs: []string{"n2"}}, {NICs: []string{"n1"}}}, Moved},
+		"a clone after a start early in the boot": {[]Place{{NICs: []string{"n1"}}, {}, {NICs: []string{"n2"}}}, Moved},
+	} {
+		db, got := openDB(t), Trusted
+		for _, place := range c.places {
+			g := start(t, db, place)
+			got = g.Standing()
+			if err := g.Reset(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got != c.want {
+			t.Errorf("%s: the standing is %q", what, got)
+		}
+	}
+}
+
+func TestPlaceTellsAFileFromItsSuccessor(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "db")
+	create := func() Place {
+		if err := errors.Join(os.RemoveAll(path), os.WriteFile(path, nil, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		return PlaceOf(path)
+	}
+	first := create()
+	if again := PlaceOf(path); again.Inode != first.Inode || first.Inode != "" && create().Inode == first.Inode {
+		t.Errorf("the inode was %q, then %q, and that of a new file is %q", first.Inode, again.Inode, PlaceOf(path).Inode)
+	}
 }

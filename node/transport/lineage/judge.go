@@ -1,6 +1,7 @@
 package lineage
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -42,9 +43,13 @@ func descends(runs []wire.Run, seen wire.Run) bool {
 
 // Place identifies a database file and its machine. A field is empty if the host does not tell.
 type Place struct {
-	File    string `msgpack:"file"` // its birth time, which no tool can copy
+	File string `msgpack:"file"` // its birth time, which no tool can copy
+	// Inode holds the file's number and generation. They outlast a power cut on Btrfs, where the replay of the log leaves an
+	// arbitrary birth time in older kernels.
+	Inode   string `msgpack:"inode,omitempty"`
 	Machine string `msgpack:"machine"`
-	// NICs holds the permanent MAC addresses, because many mainboards of one model have the same UUID.
+	// NICs holds the permanent MAC addresses, because many mainboards of one model have the same UUID. A start sees only some:
+	// it may precede a driver, and a bond or a guest may have taken a NIC. The stored place therefore has those of earlier starts too.
 	NICs []string `msgpack:"nics,omitempty"`
 	Boot string   `msgpack:"boot,omitempty"` // the kernel's boot ID
 }
@@ -55,6 +60,7 @@ func PlaceOf(path string) (p Place) {
 	if unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_BTIME, &stat) == nil && stat.Mask&unix.STATX_BTIME != 0 && stat.Btime.Sec != 0 {
 		p.File = strconv.FormatInt(stat.Btime.Sec, 10) + "." + strconv.Itoa(int(stat.Btime.Nsec))
 	}
+	p.Inode = inodeOf(path)
 	p.Machine, p.Boot = readLine("/sys/class/dmi/id/product_uuid"), readLine("/proc/sys/kernel/random/boot_id")
 	devices, _ := filepath.Glob("/sys/class/net/*/device")
 	for _, device := range devices {
@@ -65,21 +71,58 @@ func PlaceOf(path string) (p Place) {
 	return p
 }
 
+// getGeneration is FS_IOC_GETVERSION.
+const getGeneration = unix.FS_IOC_GETFLAGS + ('v'-'f')<<8
+
+// inodeOf returns "" unless the file system tells a file from a later one with the same inode number.
+func inodeOf(path string) string {
+	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return ""
+	}
+	defer unix.Close(fd)
+	var stat unix.Stat_t
+	generation, err := unix.IoctlGetInt(fd, getGeneration)
+	if err != nil || generation == 0 || unix.Fstat(fd, &stat) != nil {
+		return ""
+	}
+	return fmt.Sprint(stat.Ino, ".", generation)
+}
+
 func readLine(path string) string {
 	content, _ := os.ReadFile(path)
 	return strings.TrimSpace(string(content))
 }
 
+func (p Place) isOtherFileThan(o Place) bool {
+	return differs(p.File, o.File) && (p.Inode == "" || p.Inode != o.Inode)
+}
+
 func (p Place) isOtherMachineThan(o Place) bool {
+	if p.Boot != "" && p.Boot == o.Boot {
+		return false
+	}
 	sharesNIC := slices.ContainsFunc(p.NICs, func(nic string) bool { return slices.Contains(o.NICs, nic) })
 	return differs(p.Machine, o.Machine) || len(p.NICs) > 0 && len(o.NICs) > 0 && !sharesNIC
+}
+
+// maxNICs limits the stored addresses, because some virtual functions call a random address permanent.
+const maxNICs = 256
+
+// after returns the place with the NICs that the same machine has had at earlier starts.
+func (p Place) after(earlier Place) Place {
+	if !p.isOtherMachineThan(earlier) {
+		missing := slices.DeleteFunc(slices.Clone(earlier.NICs), func(nic string) bool { return slices.Contains(p.NICs, nic) })
+		p.NICs = slices.Concat(p.NICs, missing)[:min(len(p.NICs)+len(missing), maxNICs)]
+	}
+	return p
 }
 
 func differs(a, b string) bool { return a != "" && b != "" && a != b }
 
 // standingAt returns the standing of a stored state that is opened at a place.
 func (r ownRecord) standingAt(now Place) Standing {
-	switch isCopy := differs(r.Place.File, now.File); {
+	switch isCopy := now.isOtherFileThan(r.Place); {
 	case r.Standing.IsFinal():
 		return r.Standing
 	case isCopy && !r.Stopped: // the original may have voted and written since
