@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/node/model"
@@ -18,7 +19,8 @@ type Operation struct {
 	guest  *Guest
 	cancel context.CancelFunc // nil for a creation
 
-	holder operation.Holder // guarded by guest.operations.mu
+	holder    operation.Holder // guarded by guest.operations.mu
+	wasStored atomic.Bool
 }
 
 // operations is what this agent is doing with a guest. The guest's record has what must outlast the agent.
@@ -240,6 +242,7 @@ func (o *Operation) Store() error {
 
 // AddTo is like Store, for an operation whose first effect is a write of the guest's record.
 func (o *Operation) AddTo(r *records.Guest) {
+	o.wasStored.Store(true)
 	o.guest.operations.mu.Lock()
 	defer o.guest.operations.mu.Unlock()
 	if o.holder.Uses |= o.holder.UsesOnceStored(); o.holder.File != "" {
@@ -285,17 +288,44 @@ const endSyncTimeout = 2 * time.Second
 
 // End ends an operation that has happened, or that its command has undone. An agent that stops leaves it stored instead,
 // because that may have cut the command short.
-func (o *Operation) End() {
+func (o *Operation) End() { o.end() }
+
+// end reports whether the partner knows of the end.
+func (o *Operation) end() (isKnown bool) {
 	g := o.guest
 	isDropped := g.State().Record().Operations.Has(o.Record().Is) && !g.host.guests.IsAgentStopping() && o.drop() == nil
 	o.Leave()
 	// A failover to a partner that knows only an earlier step would undo what the command is about to report.
-	if partner := g.State().Partner(); isDropped && g.HasConfiguredProtection() && g.host.Peers.IsReachable(partner) {
-		ctx, cancel := context.WithTimeout(context.Background(), endSyncTimeout)
-		defer cancel()
-		if err := g.host.Peers.SyncWith(ctx, partner); err != nil {
-			g.Log.Info("the partner will learn of the end of an operation later", "reason", err)
-		}
+	partner := g.State().Partner()
+	if !isDropped || !g.HasConfiguredProtection() || !g.host.Peers.IsReachable(partner) {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), endSyncTimeout)
+	defer cancel()
+	err := g.host.Peers.SyncWith(ctx, partner)
+	if err != nil {
+		g.Log.Info("the partner will learn of the end of an operation later", "reason", err)
+	}
+	return err == nil
+}
+
+// Conclude is like End for a change of the guest's record. It turns the command's success into an error if a failover has
+// undone that change, or is about to.
+func (o *Operation) Conclude(result *error) {
+	g := o.guest
+	if o.end() || *result != nil || !o.wasStored.Load() {
+		return
+	}
+	mayFailOver := func(now state.State) bool {
+		return now.IsRunning() && g.HasConfiguredProtection() && !now.IsReplicaOutdatedConfirmed()
+	}
+	now := g.State() // soon either the replica is outdated or the lease expires
+	for until := time.Now().Add(settleTimeout); now.HasLease() && mayFailOver(now) && time.Now().Before(until); now = g.State() {
+		time.Sleep(recoveryInterval)
+	}
+	if !now.IsOwner() || !now.HasLease() && mayFailOver(now) {
+		*result = model.Errorf(model.Unreachable, "the %s of %s may be undone by a failover: %s that this node may run the guest",
+			o.Record().Noun(), g.Name(), g.nobodyConfirms()).WithHint("`vmctl vm show %s` on its owner shows whether it has taken effect.", g.Name())
 	}
 }
 

@@ -10,7 +10,9 @@ import (
 
 	"vmctl/node/model"
 	"vmctl/node/operation"
+	"vmctl/node/state"
 	"vmctl/node/state/statetest"
+	"vmctl/vm/guard"
 )
 
 func admit(t *testing.T, g *Guest, kind operation.Kind) *Operation {
@@ -132,4 +134,29 @@ func TestALongStepLetsTheGuestGo(t *testing.T) {
 		return nil
 	})
 	wantRefusal(t, "WithoutLock", err, model.Conflict, "it belongs to node b now")
+}
+
+// TestNoSuccessThatAFailoverUndoes ends a change of a running guest while its partner does not answer.
+func TestNoSuccessThatAFailoverUndoes(t *testing.T) {
+	for what, c := range map[string]struct {
+		outcome  func(*statetest.StateFields)
+		succeeds bool
+	}{
+		"the replica is outdated": {func(s *statetest.StateFields) { s.Detached = true }, true},
+		"the lease has expired":   {func(s *statetest.StateFields) { s.Deadline = 1 }, false},
+		"the partner has won":     {func(s *statetest.StateFields) { s.Owner, s.Epoch, s.Machine = "b", 2, nil }, false},
+	} {
+		inBubble(t, func(t *testing.T, g *Guest) {
+			statetest.SetState(g, func(s *statetest.StateFields) { s.Machine, s.Deadline = &state.Machine{}, guard.NoLeaseDeadline })
+			op := admit(t, g, operation.GrowDisk)
+			err := op.Store()
+			if err != nil {
+				t.Fatal(err)
+			}
+			time.AfterFunc(time.Second, func() { statetest.SetState(g, c.outcome) })
+			if op.Conclude(&err); (err == nil) != c.succeeds {
+				t.Errorf("%s: the command's error is %v", what, err)
+			}
+		})
+	}
 }

@@ -22,7 +22,7 @@ import (
 
 // ResizeDisk enlarges a guest's disk. size is either the new size, such as "20G", or an increment,
 // such as "+5G".
-func (e *Editor) ResizeDisk(ctx context.Context, guestName, diskName, size string, skipSpaceCheck bool) (api.VM, error) {
+func (e *Editor) ResizeDisk(ctx context.Context, guestName, diskName, size string, skipSpaceCheck bool) (_ api.VM, err error) {
 	growth, err := specs.ParseDiskResize(size)
 	if err != nil {
 		return api.VM{}, api.Errorf(api.Usage, "resize disk %s of %s: %v", diskName, guestName, err)
@@ -35,7 +35,7 @@ func (e *Editor) ResizeDisk(ctx context.Context, guestName, diskName, size strin
 	if err != nil {
 		return api.VM{}, err
 	}
-	defer op.End()
+	defer op.Conclude(&err)
 	g.LockStep()
 	defer g.UnlockStep()
 	if err := g.RefuseIf(ctx, "resize a disk of", guest.Frozen); err != nil {

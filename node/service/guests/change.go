@@ -77,7 +77,7 @@ func patchedSpec(g *guest.Guest, patch []byte) (specs.Spec, error) {
 // step lock held.
 func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operation.Kind, skipAdmission bool,
 	planChange func(*guest.Guest) (SpecChange, error),
-) (api.VM, error) {
+) (_ api.VM, err error) {
 	g, err := e.OwnedGuest(guestName)
 	if err != nil {
 		return api.VM{}, err
@@ -86,7 +86,7 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 	if err != nil {
 		return api.VM{}, err
 	}
-	defer op.End()
+	defer op.Conclude(&err)
 	g.LockStep()
 	defer g.UnlockStep()
 	old := g.Spec()

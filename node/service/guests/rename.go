@@ -19,7 +19,7 @@ import (
 )
 
 // Rename renames a guest, which may be running, and updates the guests that refer to it.
-func (e *Editor) Rename(ctx context.Context, guestName, newName string) (api.VM, error) {
+func (e *Editor) Rename(ctx context.Context, guestName, newName string) (_ api.VM, err error) {
 	g, err := e.OwnedGuest(guestName)
 	if err = cmp.Or(err, specs.CheckGuestName(newName)); err != nil {
 		return api.VM{}, err
@@ -28,7 +28,7 @@ func (e *Editor) Rename(ctx context.Context, guestName, newName string) (api.VM,
 	if err != nil {
 		return api.VM{}, err
 	}
-	defer op.End()
+	defer op.Conclude(&err)
 	oldName := g.Name()
 	op.Plan(func(r *operation.Record) { r.FormerName = oldName })
 	if err := e.storeName(ctx, g, op, newName); err != nil {
