@@ -178,7 +178,11 @@ func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 		return
 	}
 	if m.Record.isCeded() && m.Record.newerThan(g.rec) { // only this node can pass that on to the next standby
-		g.adopt(m.Record)
+		if g.adopt(m.Record); g.cand.force { // the request was accepted without knowing that the next standby may take over
+			c.finishPromote(g, CodeUnsafe, fmt.Sprintf("not promoting: the guest's replica has moved to %s; promote it there", g.rec.NextStandby))
+			g.cand = g.cand.reset()
+			return
+		}
 	}
 	if verdict, _ := c.failoverBlocker(g); verdict != "" {
 		return // stepStandby reports the blocker at the end of this step
