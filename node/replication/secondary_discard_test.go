@@ -119,3 +119,23 @@ func TestUnprovenUserFileIsNotOverwritten(t *testing.T) {
 		t.Errorf("the file has %d bytes, and the replica is %s", len(data), s.replicaDisk("d0"))
 	}
 }
+
+// A silent owner may have ceded its seat to this node, whose seed is then the only replica that may take over.
+func TestSeedOutlivesItsOwnersSilence(t *testing.T) {
+	s := newWithReplica(t)
+	statetest.SetState(s.guest, func(s *statetest.StateFields) {
+		s.Record.Epoch, s.Record.Placement = s.Epoch, &records.Placement{Owner: "b", Partner: "c", Settled: true}
+		s.Local.Seed, s.Local.Seat = true, 1
+	})
+	s.guest.LeaveSeat()
+	for _, isReachable := range []bool{false, true} { // an owner that has just returned has not announced the seat yet
+		s.test.Peers.Reachable = isReachable
+		if s.discardUnneededCopy(); !s.local().HasDisks() {
+			t.Fatalf("the seed is deleted; its owner is reachable: %t", isReachable)
+		}
+	}
+	s.seeding.endedAt = s.seeding.endedAt.Add(-seedRetention)
+	if s.discardUnneededCopy(); s.local().HasDisks() {
+		t.Error("a seed that its owner has not used stays")
+	}
+}

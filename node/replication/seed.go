@@ -287,8 +287,12 @@ func (s *Secondary) seedCandidate(now state.State) ha.StandbyReplicaReport {
 	return candidate
 }
 
-// hasAbandonedSeed reports whether the local files are a seed that its owner has not used.
+// hasAbandonedSeed reports whether the local files are a seed that its owner has not used. The time in which the owner is silent
+// does not count: it may have ceded its seat to this node, and the seed is then the only replica that may take over.
 func (s *Secondary) hasAbandonedSeed(now state.State) bool {
+	if now.LocalState().Seed && !s.host.Peers.IsReachable(now.OwnerName()) {
+		s.seeding.begin()()
+	}
 	return now.LocalState().Seed && !s.seeding.isRecent()
 }
 
