@@ -8,6 +8,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state/statetest"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // TestCopyOfAddedDisk checks that the partner keeps the copy of a new disk exactly as long as the guest may get that disk.
@@ -15,6 +16,7 @@ func TestCopyOfAddedDisk(t *testing.T) {
 	disk0, data := records.DiskSize{Name: "disk0", Size: 1 << 20}, records.DiskSize{Name: "data", Size: 1 << 20}
 	for _, isAdded := range []bool{true, false} {
 		s, rep := newRestartReplica(t)
+		s.test.SetDisks(specs.Disk{Name: disk0.Name})
 		if err := rep.MarkDisksConsistent(time.Now()); err != nil {
 			t.Fatal(err)
 		}

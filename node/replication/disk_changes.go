@@ -196,6 +196,8 @@ func (s *Secondary) whyNotKeptInSync(local records.LocalState, rep *checkpoint.R
 			}
 		case i < 0 && (!request.Grow || !disk.IsMissing(path)), isDetached:
 			return "the replica lacks disk " + d.Name
+		case i >= 0 && request.Grow && !slices.ContainsFunc(s.guest.Spec().Disks, func(own specs.Disk) bool { return own.Name == d.Name }):
+			return "the replica still has an earlier disk with the name " + d.Name
 		case i >= 0 && (local.Disks[i].Size > d.Size || local.Disks[i].Size < d.Size && disk.IsHostDevice(path)):
 			return "the replica of disk " + d.Name + " has another size"
 		}

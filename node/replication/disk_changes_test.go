@@ -29,6 +29,7 @@ func TestReplicaInSyncIsNeverGivenUp(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s, rep := newRestartReplica(t)
 			statetest.SetState(s.guest, func(g *statetest.StateFields) { g.Record.Spec.Protection.Level = specs.ProtectResume })
+			s.test.SetDisks(specs.Disk{Name: disk0.Name})
 			if !test.isIncomplete {
 				if err := rep.MarkDisksConsistent(time.Now()); err != nil {
 					t.Fatal(err)
@@ -50,5 +51,17 @@ func TestReplicaInSyncIsNeverGivenUp(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// The owner has crashed between the removal of a disk from the spec and from the replica. It now adds an empty disk of that name.
+func TestLeftoverImageIsNotANewDisk(t *testing.T) {
+	s, rep := newRestartReplica(t)
+	s.test.SetDisks()
+	if err := rep.MarkDisksConsistent(time.Now()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := s.reconcileInSync(t.Context(), records.OpenReplicaRequest{Epoch: 1, Disks: s.local().Disks, Grow: true}); err == nil {
+		t.Error("the replica stays in sync with the content of the removed disk")
 	}
 }
