@@ -57,7 +57,7 @@ func (s *Primary) OnMemoryArrived() {
 
 // storeResuming records that a guest is being resumed, and whether it then waits for its mirrors.
 func storeResuming(p *records.LocalState, runState string, isHeld bool) {
-	p.Resuming, p.PausedForMirrors = runState, isHeld && runState == string(vm.StateRunning)
+	p.Resuming, p.PausedForMirrors = runState, isHeld
 }
 
 // staysHeld reports whether the guest that a takeover resumes must wait for HoldArrival.

@@ -104,13 +104,18 @@ func (s *Primary) abandonHold(ctx context.Context, reason error) {
 	}
 }
 
-// lockCaptures waits for a snapshot's pause, and excludes the next one until unlock is called. A hold does that already.
-func (s *Primary) lockCaptures() (unlock func()) {
-	if s.IsHoldingGuest() {
-		return func() {}
+// lockCaptures waits for a snapshot's pause, and excludes the next one until unlock is called. A hold does that already. It
+// gives up when ctx is done, because a hold that begins meanwhile lasts until the tasks of the old link have ended.
+func (s *Primary) lockCaptures(ctx context.Context) (unlock func(), _ error) {
+	for !s.IsHoldingGuest() {
+		if s.Capturer.pauseMu.TryLock() {
+			return s.Capturer.pauseMu.Unlock, nil
+		}
+		if !wait.Sleep(ctx, gatePollInterval) {
+			return nil, fmt.Errorf("wait for the pause of a snapshot: %w", context.Cause(ctx))
+		}
 	}
-	s.Capturer.pauseMu.Lock()
-	return s.Capturer.pauseMu.Unlock
+	return func() {}, nil
 }
 
 // mayKeepInSync reports whether the replica is eligible for failover, and a hold could keep it so. Shared disks are

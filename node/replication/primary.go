@@ -179,7 +179,10 @@ func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	defer s.clearAlarms(alarmProtection, alarmResync, alarmCheckpoint)
 	defer s.setFailing("")
-	unlock := s.lockCaptures() // snapshots and checkpoints number their pauses from one counter
+	unlock, err := s.lockCaptures(ctx) // snapshots and checkpoints number their pauses from one counter
+	if err != nil {
+		return
+	}
 	protector, err := s.ensureProtector(ctx, m)
 	unlock()
 	if err != nil {

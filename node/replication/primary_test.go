@@ -1,15 +1,18 @@
 package replication
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"vmctl/node/records"
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
+	"vmctl/vm"
 )
 
 // fakeGuests is a node with plenty of memory and no other guest.
@@ -128,6 +131,31 @@ func TestWithoutNumbers(t *testing.T) {
 	} {
 		if same := withoutNumbers(c.a) == withoutNumbers(c.b); same != c.same {
 			t.Errorf("%q and %q: %t", c.a, c.b, same)
+		}
+	}
+}
+
+// A hold excludes captures until Replicate has ended the tasks of the old link, so none of those may insist on that lock.
+func TestEndedLinkDoesNotWaitForAHold(t *testing.T) {
+	s := newTestPrimary(t)
+	s.Capturer.pauseMu.Lock()
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	ended := make(chan struct{})
+	go func() { defer close(ended); s.runProtected(ctx, nil) }()
+	select {
+	case <-ended:
+	case <-time.After(10 * time.Second):
+		t.Error("the guest would stay paused for ever")
+	}
+}
+
+// The user may resume a paused guest as soon as the next agent has adopted it, so that agent must know that it has no mirrors.
+func TestEveryHeldArrivalIsStored(t *testing.T) {
+	for _, runState := range []vm.RunState{vm.StateRunning, vm.StatePaused} {
+		var local records.LocalState
+		if storeResuming(&local, string(runState), true); !local.PausedForMirrors {
+			t.Errorf("the hold of a guest that is %s is not stored", runState)
 		}
 	}
 }

@@ -168,9 +168,13 @@ func (s *Primary) releaseDevices(ctx context.Context, m *state.Machine, newSpec 
 
 // applyHardware changes the hardware of a guest without mirrors from that of one spec to that of another.
 func (s *Primary) applyHardware(ctx context.Context, m *state.Machine, from, to specs.Spec) error {
-	defer s.lockCaptures()()
+	unlock, err := s.lockCaptures(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	machine := s.guest.Hotplugger(m)
-	err := s.outdateUnlessHeld(ctx)
+	err = s.outdateUnlessHeld(ctx)
 	if err == nil {
 		err = machine.UnplugExtraDevices(ctx, to)
 	}

@@ -41,7 +41,10 @@ func (s *Primary) sendRounds(ctx context.Context, m *state.Machine, disks *check
 	}
 	config := s.protectorConfig(m, specs.ProtectResume)
 	config.Output, config.MarkReplicaInSync = nil, func(context.Context) error { s.endFirstRound(); return nil }
-	unlock := s.lockCaptures() // see runProtected
+	unlock, err := s.lockCaptures(ctx) // see runProtected
+	if err != nil {
+		return nil
+	}
 	rounds, err := disks.WithCheckpoints(config)
 	if err == nil {
 		s.guest.SetProtector(rounds)

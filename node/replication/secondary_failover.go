@@ -91,11 +91,6 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 			s.guest.Log.Error("cannot store the disk ledger", "error", err)
 		}
 	}
-	if m != nil && failover.SourceInSync {
-		if m.RunStateAfterHold = vm.StatePaused; s.guest.State().LocalState().PausedForMirrors {
-			m.RunStateAfterHold = vm.StateRunning
-		}
-	}
 	s.guest.FinishFailover()
 	s.host.Runner.Core.Submit(ha.TakeOverCompleted{Guest: ha.GuestID(s.guest.ID), Epoch: failover.Epoch})
 	severity := events.Warning
@@ -145,6 +140,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver,
 	if !mayResume(own, last, rollsBack) {
 		return nil, "", errMustBoot
 	}
+	runState := s.runStateAfterResume(last)
 	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
 		if rollsBack {
 			p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: records.KeptToCheckpoint}
@@ -152,7 +148,7 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver,
 			p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: records.KeptAll}
 		}
 		p.Replica, p.Epoch = true, failover.Epoch
-		storeResuming(p, s.runStateAfterResume(last), failover.SourceInSync)
+		storeResuming(p, runState, failover.SourceInSync)
 		p.From, p.SwitchedOver, p.PostCopy, p.Retained = switchoverPointOf(last), nil, nil, nil
 	})
 	if err != nil {
@@ -173,6 +169,9 @@ func (s *Secondary) resumeFromReplica(ctx context.Context, failover ha.TakeOver,
 	}
 	if err != nil {
 		return nil, "", err
+	}
+	if failover.SourceInSync {
+		m.RunStateAfterHold = runStateFor(runState == string(vm.StateRunning))
 	}
 	s.CloseReplicaAfterResume()
 	return m, how, nil

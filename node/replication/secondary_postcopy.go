@@ -292,7 +292,9 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 		return fmt.Errorf("put the guest under its lease: %w", err)
 	}
 	m.StopLeaseForwarding = s.host.Runner.ForwardLeaseToGuard(s.guest, m.Guard(), failover.Epoch)
-	if targetState == string(vm.StateRunning) && !failover.SourceInSync {
+	if shouldRun := targetState == string(vm.StateRunning); failover.SourceInSync {
+		m.RunStateAfterHold = runStateFor(shouldRun)
+	} else if shouldRun {
 		if err := m.ResumeCPUs(ctx); err != nil {
 			return fmt.Errorf("resume the guest: %w", err)
 		}
