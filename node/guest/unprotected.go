@@ -2,11 +2,13 @@ package guest
 
 import (
 	"context"
+	"os"
 	"time"
 
 	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/state"
+	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
 
@@ -22,9 +24,9 @@ func MayReleaseReplica(now state.State) bool {
 }
 
 // ReleaseReplica tells the partner to delete its copy of an unprotected guest. It does nothing while the guest is busy, or while
-// one of its disks here cannot be read, because that copy may then be the only one.
+// one of its disks here is not intact, because that copy may then be the only one.
 func (g *Guest) ReleaseReplica(ctx context.Context) error {
-	if g.IsInUse(operation.All) || g.probeDisks(ctx) != "" || !g.TryLockStep() {
+	if g.IsInUse(operation.All) || !g.areDisksIntact(ctx) || !g.TryLockStep() {
 		return nil
 	}
 	defer g.UnlockStep()
@@ -37,4 +39,24 @@ func (g *Guest) ReleaseReplica(ctx context.Context) error {
 		return err
 	}
 	return g.UpdateOwnedRecord(func(r *records.Guest) { r.NeedsNoReplica = true })
+}
+
+// areDisksIntact reports whether each disk can be read, and is not cut short. Unlike for a failover, any error counts.
+func (g *Guest) areDisksIntact(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, g.diskTimeout())
+	defer cancel()
+	for _, d := range g.Spec().LocalDisks() {
+		file, least := g.DiskFile(d), int64(1)
+		if disk.IsThinVolume(file.Path) {
+			g.host.Pools.ProblemAt(ctx, file.Path) // activates the volume after a reboot
+		}
+		if file.Format == specs.FormatRaw {
+			least = max(least, int64(d.Size))
+		}
+		info, err := disk.WithinDeadline(ctx, file.Path, func() (os.FileInfo, error) { return os.Stat(file.Path) })
+		if err != nil || info.Mode().IsRegular() && !d.IsFirmwareOrTPM() && info.Size() < least || disk.ProbeImage(ctx, file.Path, false) != nil {
+			return false
+		}
+	}
+	return true
 }
