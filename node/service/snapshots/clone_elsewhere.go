@@ -80,10 +80,11 @@ func (c *Cloner) undoDelivery(ctx context.Context, g *guest.Guest, op operation.
 		WithHint("`vmctl migrate %s --to %s` tries again, and `vmctl vm rm %[1]s` removes the clone.", op.Name, op.Destination)
 }
 
-// isUnused reports whether a clone has nothing but what was copied. Its operation has kept all other commands away.
+// isUnused reports whether a clone has nothing but what was copied. Its operation has kept all other commands away, but
+// only on this node: another owner may have ended the operation without this node's knowledge.
 func (c *Cloner) isUnused(g *guest.Guest, op operation.Record) bool {
 	now := g.State()
-	return op.Node == c.Node && !now.ShouldRun() && !now.IsRunning() && (op.Resume == nil || now.LocalState().Epoch == 0)
+	return op.Node == c.Node && now.Epoch() == 1 && !now.ShouldRun() && !now.IsRunning() && (op.Resume == nil || now.LocalState().Epoch == 0)
 }
 
 // recoverDelivery starts a clone on its destination, and removes one that has not got there. One that has run is migrated instead.
