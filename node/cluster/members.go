@@ -111,6 +111,9 @@ func (m *Members) save(record MembershipRecord, with ...func(*store.Tx) error) e
 	}
 	err = m.db.Update(func(tx *store.Tx) error {
 		_, err := MembershipTable.Put(tx, store.SingletonKey, record)
+		if record.Roster.HasReusedNames() {
+			err = errors.Join(err, tx.RequireFeature(records.FeatureReusedNames))
+		}
 		for _, change := range with {
 			err = errors.Join(err, change(tx))
 		}

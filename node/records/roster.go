@@ -18,8 +18,12 @@ const FeatureSeats = "seats"
 // vmctl would release such a guest's buffered output although the standby may have taken it over.
 const FeatureFastFailover = "fast-failover"
 
+// FeatureReusedNames marks the database of a node whose roster has had Installations. An older vmctl would drop them
+// from each roster that it writes or passes on, and a new host would then stand in for its predecessor's votes.
+const FeatureReusedNames = "reused-names"
+
 // Features lists the database features that this version knows.
-var Features = []string{FeatureSeats, FeatureFastFailover}
+var Features = []string{FeatureSeats, FeatureFastFailover, FeatureReusedNames}
 
 // Roster is the membership and the settings of a cluster that has grown beyond a pair. It changes
 // only in etcd, by compare-and-swap. Each node stores a copy and passes it on, and so works without etcd.
@@ -106,6 +110,9 @@ func (r *Roster) Readmit(member RosterMember, installation uint64) {
 	maps.Copy(installations, r.Installations)
 	installations[member.Name], r.Installations = installation, installations
 }
+
+// HasReusedNames reports whether the cluster needs a later release than 0.3.0 on every node; see FeatureReusedNames.
+func (r *Roster) HasReusedNames() bool { return r != nil && len(r.Installations) > 0 }
 
 // IsOfFormerHost reports whether an etcd member belongs to a host whose name another one has taken.
 func (r *Roster) IsOfFormerHost(m EtcdMember) bool { return m.Installation != r.Installations[m.Node] }

@@ -1,3 +1,5 @@
 package membership
 
 var AwaitPeer = (*Service).awaitPeer
+
+var CheckMayJoin = (*Service).checkMayJoin

@@ -279,6 +279,9 @@ func (s *Service) checkMayJoin(ctx context.Context, request transport.JoinReques
 	if !request.Seats {
 		return api.Errorf(api.Conflict, "node %s runs a vmctl that supports only two nodes; upgrade it first", request.Node)
 	}
+	if !request.TakesNames && s.Peers.Members.Roster().HasReusedNames() {
+		return api.Errorf(api.Conflict, "node %s runs vmctl 0.3.0, which cannot be in a cluster that has used a name twice; upgrade it first", request.Node)
+	}
 	// A founder that has not heard of the growth would take the end of a seat for the removal of its guest.
 	synced := s.Peers.SyncAll(ctx)
 	if roster := s.Peers.Members.Roster(); len(roster.Members) == 2 && len(synced) == 0 {

@@ -139,6 +139,11 @@ func (r *Reporter) GrowBlocker() string {
 			return fmt.Sprintf("node %s has the shared directory %s, which needs a fence device for one peer", r.Node, p.Name)
 		}
 	}
+	if peer, paired := r.Peers.Members.Peer(); paired && r.Peers.Members.Roster().HasReusedNames() {
+		if info, received := r.Peers.KnownInfo(peer.Name); received && !info.MergesSettings {
+			return fmt.Sprintf("node %s runs vmctl 0.3.0, which cannot be in a cluster that has used a name twice; upgrade it first", peer.Name)
+		}
+	}
 	return ""
 }
 
