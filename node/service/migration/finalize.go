@@ -43,6 +43,9 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	if migration == nil || !now.IsOwner() || now.Removed() || now.Epoch() != before.Epoch() {
 		return nil
 	}
+	if err := g.Primary.ClearSwitchoverRecord(); err != nil { // a crash may have left it without a transfer
+		return err
+	}
 	if err := m.resumeAfterMigration(g, migration); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/guest"
 	"vmctl/node/records"
+	"vmctl/node/replication"
 	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
@@ -78,5 +79,19 @@ func TestNeedsFinalizing(t *testing.T) {
 		if got := needsFinalizing(g.State()); got != c.want {
 			t.Errorf("%s: %t", name, got)
 		}
+	}
+}
+
+// The agent has crashed between the record of a stopped guest's switchover and the transfer. That record would let a later
+// promotion of the partner overwrite these disks, whatever has changed in them since.
+func TestFinalizeForgetsAnUnfinishedSwitchover(t *testing.T) {
+	fixture := statetest.NewGuest(t, "a")
+	statetest.SetState(fixture, func(s *statetest.StateFields) {
+		s.Record.Spec.Protection.Level, s.Local.SwitchedOver = specs.ProtectRestart, &records.SwitchoverPoint{Epoch: s.Epoch}
+		s.Record.Migration = &records.Migration{From: "a", Protection: s.Record.Spec.Protection}
+	})
+	g := &guest.Guest{Guest: fixture.Guest, Primary: replication.NewPrimary(nil, fixture.Guest)}
+	if err := (&Migrator{Base: service.Base{Node: "a"}}).finalize(g); err != nil || g.State().LocalState().SwitchedOver != nil {
+		t.Errorf("the switchover is still recorded (%v)", err)
 	}
 }

@@ -2,7 +2,6 @@ package migration
 
 import (
 	"context"
-	"errors"
 	"os"
 	"slices"
 	"time"
@@ -92,5 +91,5 @@ func (m *Migrator) detachReplica(ctx context.Context, g *guest.Guest, from strin
 	if from != m.Node || g.IsRunning() { // a running guest's replica is marked outdated when its disk mirrors stop
 		return nil
 	}
-	return errors.Join(g.OutdatePeerReplica(ctx, m.core), g.Primary.ClearSwitchoverRecord())
+	return g.OutdatePeerReplica(ctx, m.core)
 }
