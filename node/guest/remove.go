@@ -78,14 +78,20 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 	}
 }
 
-// reportOrphanedFiles writes the metadata file and logs the files of a guest that this node dropped
-// when it left the cluster.
-func (g *Guest) reportOrphanedFiles() {
-	err := g.WithRecordWritesBlocked(func(s state.State) error {
+// LabelAsLeft records in the guest's directory that this node leaves the guest to its owner, so that `vm register` never
+// starts a second copy. It fails with os.ErrNotExist if there is no directory.
+func (g *Guest) LabelAsLeft() error {
+	return g.WithRecordWritesBlocked(func(s state.State) error {
 		label := g.metadataOf(s, g.lastMetadata.membership)
 		label.LeftTo = g.OwnerName()
 		return label.Write(g.Layout.State)
 	})
+}
+
+// reportOrphanedFiles writes the metadata file and logs the files of a guest that this node dropped
+// when it left the cluster.
+func (g *Guest) reportOrphanedFiles() {
+	err := g.LabelAsLeft()
 	if errors.Is(err, os.ErrNotExist) {
 		return
 	}

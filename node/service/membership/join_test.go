@@ -5,6 +5,8 @@ import (
 	"crypto/x509"
 	"log/slog"
 	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -209,6 +211,18 @@ func TestLeaveWithoutPeer(t *testing.T) {
 			t.Errorf("the alarms %q remain", alarms)
 		}
 		n.Must(errorOf(n.Membership.Init(t.Context(), "next")))
+	})
+}
+
+// TestLeaveLabelsOtherGuestsFirst checks that a node forgets no guest whose directory could pass for its own afterwards.
+func TestLeaveLabelsOtherGuestsFirst(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		dir := n.Layout(n.AddPeerGuest(agenttest.Spec("db", specs.ProtectNone))).State
+		n.Must(os.MkdirAll(filepath.Join(dir, "guest.json.tmp", "in the way"), 0o700))
+		err := n.Membership.Leave(t.Context())
+		if _, paired := n.Peers.Members.Peer(); err == nil || !paired {
+			t.Errorf("the node has left without the label (error: %v)", err)
+		}
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strings"
 	"time"
@@ -113,6 +114,11 @@ func (s *Service) forgetCluster(ctx context.Context) (foreign []*guest.Guest, er
 // after an agent restart. The reload is safe because the new core grants no lease until all earlier
 // ones have expired. The remaining guests are unprotected and need no lease.
 func (s *Service) becomeStandalone(ctx context.Context, foreign []*guest.Guest) error {
+	for _, g := range foreign { // first, because nothing tells whose they are after a crash
+		if err := g.LabelAsLeft(); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("leave the cluster: record that %s belongs to another node: %w", g.Name(), err)
+		}
+	}
 	var failed error
 	err := s.core.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) {
 		alone := ha.ClusterConfig{
