@@ -29,7 +29,8 @@ import (
 // resizes disks.
 type resizableGuest struct {
 	*testPrimary
-	m *state.Machine
+	m      *state.Machine
+	server *qmptest.FakeMachine
 
 	qemu    sync.Mutex // guards the following fields
 	sizes   []int64
@@ -62,6 +63,7 @@ func newResizableGuest(t *testing.T, disks ...specs.Disk) *resizableGuest {
 		s.sizes = append(s.sizes, int64(specs.MiB))
 	}
 	server := qmptest.StartFakeMachine(t, "running")
+	s.server = server
 	server.Handle("query-named-block-nodes", func(*qmptest.Call) (any, error) {
 		s.qemu.Lock()
 		defer s.qemu.Unlock()
@@ -296,5 +298,16 @@ func TestReplicaGrowsAfterACrash(t *testing.T) {
 	}
 	if _, err := s.open(t.Context()); err == nil || !strings.Contains(err.Error(), "another size") {
 		t.Errorf("opening a truncated disk: got %v, want a size error", err)
+	}
+}
+
+func TestGuestWithAnIOErrorIsNotHeld(t *testing.T) {
+	s := newResizableGuest(t)
+	s.server.SetReply("query-status", map[string]any{"status": vm.StateIOError, "running": false})
+	if s.pauseAndHold(t.Context(), s.m) || s.IsHoldingGuest() {
+		t.Fatal("the guest is held")
+	}
+	if err := s.m.WithRunStateLock(t.Context(), func(context.Context) error { return nil }); err != nil {
+		t.Errorf("the guest could not be resumed: %v", err)
 	}
 }

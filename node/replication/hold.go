@@ -223,16 +223,11 @@ func (s *Primary) holdForChange(ctx context.Context, m *state.Machine) {
 		return
 	}
 	s.Capturer.pauseMu.Lock()
-	if !s.replicateDisksOnly(ctx) {
+	if !s.replicateDisksOnly(ctx) || !s.pauseAndHold(ctx, m) {
 		s.Capturer.pauseMu.Unlock()
 		return
 	}
-	unlock := lockRunState(ctx, m)
-	resume, err := s.pause(ctx, m)
-	s.beginHold(&guestHold{deadline: time.Now().Add(changeHoldLimit), resume: resume, unlock: func() { unlock(); s.Capturer.pauseMu.Unlock() }})
-	if err == nil {
-		err = s.guest.State().Protector().CheckDisksInSync(ctx)
-	}
+	err := s.guest.State().Protector().CheckDisksInSync(ctx)
 	if request := s.reconfig.pending.Load(); err == nil && request != nil && request.whileMirrored != nil {
 		err = request.whileMirrored(ctx)
 		request.isPrepared = err == nil
@@ -243,6 +238,21 @@ func (s *Primary) holdForChange(ctx context.Context, m *state.Machine) {
 	if err != nil {
 		s.abandonHold(ctx, err)
 	}
+}
+
+// pauseAndHold begins the hold of a running guest, which then releases pauseMu. A guest that cannot be paused, as after an I/O
+// error, is not held: its replica is outdated only when its disks work again, and that may need the run state lock.
+func (s *Primary) pauseAndHold(ctx context.Context, m *state.Machine) (isHeld bool) {
+	unlock := lockRunState(ctx, m)
+	resume, err := s.pause(ctx, m)
+	if err != nil {
+		s.guest.Log.Info("the guest cannot be held for its change", "reason", err)
+		resume() // it still has its mirrors
+		unlock()
+		return false
+	}
+	s.beginHold(&guestHold{deadline: time.Now().Add(changeHoldLimit), resume: resume, unlock: func() { unlock(); s.Capturer.pauseMu.Unlock() }})
+	return true
 }
 
 // lockRunState holds the run state lock until unlock is called. It fails only if QEMU has exited or ctx is done.
