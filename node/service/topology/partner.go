@@ -64,7 +64,7 @@ func (t *grown) RequestPartner(ctx context.Context, g *guest.Guest, node string,
 	now, spec := g.State(), g.Spec()
 	if now.Partner() != node && (needsSeed(now) || t.isCatchingUp(now)) {
 		return []string{fmt.Sprintf("the disks of %s are copied to node %s in the background; at the end, the guest %s",
-			spec.Name, node, effectOfChange(spec, true))}
+			spec.Name, node, effectOfChange(g, true))}
 	}
 	changed, err := t.changePartner(ctx, g, t.requestFor(ctx, g, node), "its spec has replica_on "+node)
 	if err != nil {
@@ -132,11 +132,13 @@ func (t *grown) checkDisksTrusted(now state.State) error {
 }
 
 // effectOfChange says what a change of pair means for a guest.
-func effectOfChange(spec specs.Spec, isSeeded bool) string {
+func effectOfChange(g *guest.Guest, isSeeded bool) string {
 	switch {
 	case !isSeeded:
 		return "is unprotected until its new replica is in sync"
-	case spec.Protection.ResumesOnFailover():
+	case !g.ShouldRun():
+		return "stays protected"
+	case g.Spec().Protection.ResumesOnFailover():
 		return "pauses while its last disk writes are copied, and a failover boots it until its memory is copied too"
 	}
 	return "pauses while its last disk writes are copied"
@@ -211,7 +213,7 @@ func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRe
 	if g.Spec().Protection.Level != specs.ProtectNone {
 		t.Journal.Record(events.Warning, "replica-reassigned", g.Name(), fmt.Sprintf(
 			"the replica of %s moves from node %s to node %s, and the guest %s: %s",
-			g.Name(), old, choice.Host, effectOfChange(g.Spec(), r.isSeeded), reason))
+			g.Name(), old, choice.Host, effectOfChange(g, r.isSeeded), reason))
 	}
 	return true, nil
 }
@@ -243,7 +245,7 @@ func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options 
 	isSeeded := needsSeed(g.State())
 	if status.To, r.only = choice.Host, choice.Host; isProtected && g.IsRunning() {
 		status.Warnings = []string{fmt.Sprintf("node %s has no replica of %s; at the end of the copy, the guest %s",
-			choice.Host, g.Name(), effectOfChange(g.Spec(), true))}
+			choice.Host, g.Name(), effectOfChange(g, true))}
 		if !isSeeded {
 			status.Warnings = []string{fmt.Sprintf("node %s has no replica of %s, so the guest is unprotected while it is copied there", choice.Host, g.Name())}
 		}
