@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -254,13 +256,36 @@ func (s *site) compareStoppedReplicas(ctx context.Context, v view) error {
 		for _, d := range guest.Disks {
 			images := s.imagesOf(s.Node(currentReplica(guest)), guest.UUID)
 			if !slices.ContainsFunc(images, func(image string) bool {
-				return strings.Contains(filepath.Base(image), d.Name) && exec.CommandContext(ctx, "qemu-img", "compare", "-U", d.Path, image).Run() == nil
+				return strings.Contains(filepath.Base(image), d.Name) && s.isCopyOf(ctx, guest, d, image)
 			}) {
 				return fmt.Errorf("the replica of %s differs: none of %q equals %s", guest.Name, images, d.Path)
 			}
 		}
 	}
 	return nil
+}
+
+// isCopyOf reports whether a raw image equals a stopped guest's disk, apart from a write that was in flight when the guest was killed.
+func (s *site) isCopyOf(ctx context.Context, guest api.VM, d api.DiskFile, image string) bool {
+	isEqualFrom := func(offset int) bool {
+		options := func(format, path string) string {
+			return fmt.Sprintf("driver=raw,offset=%d,file.driver=%s,file.file.filename=%s", offset, format, path)
+		}
+		return exec.CommandContext(ctx, "qemu-img", "compare", "-U", "--image-opts", options(d.Format, d.Path), options("raw", image)).Run() == nil
+	}
+	if isEqualFrom(0) {
+		return true
+	}
+	file, err := os.Open(image)
+	if err != nil {
+		return false
+	}
+	defer file.Close()
+	var counter uint32
+	err = binary.Read(io.NewSectionReader(file, sectorSize, sectorSize), binary.LittleEndian, &counter)
+	histories, _ := s.histories() // checkHistories reports the error
+	h := histories[guestID(guest.Name)]
+	return err == nil && h.hadCounter(int64(counter), span{from: time.Now()}) && isEqualFrom(2*sectorSize)
 }
 
 // checkDiverged accepts diverged disks only on a host that has run the guest, or has lost it to a takeover. That host must have

@@ -199,7 +199,13 @@ func restore(ctx context.Context, c *call) error {
 
 // expectCopy announces a copy of the captured guest or, if nothing was captured, of the present one.
 func (c *call) expectCopy() {
-	c.promise(c.unused, func(p *promise) { p.source, p.copied = c.id, cmp.Or(p.copied, c.captured, span{from: time.Now()}) })
+	now, resumes := time.Now(), false
+	c.promise(c.id, func(p *promise) { resumes = len(p.checkpoints) > 0 })
+	c.promise(c.unused, func(p *promise) {
+		if p.source, p.copied = c.id, cmp.Or(p.copied, c.captured, span{from: now}); resumes { // the copy has the same level
+			p.checkpoints = append(p.checkpoints, knownCheckpoint{now, now})
+		}
+	})
 }
 
 func backUp(ctx context.Context, c *call) error {
