@@ -36,18 +36,25 @@ func (c *cluster) lastEvent(h *lab.Host, kind string) (last api.Event) {
 	return last
 }
 
-// expectShortResync checks that the owner's last change of pair was followed by a resync of a small
-// part of the disk only.
-func (c *cluster) expectShortResync(owner *lab.Host) {
+// expectProtectedChange checks that the owner has changed the guest's pair since began, that the guest stayed protected, and that the
+// new replica needed a resync of a small part of the disk only.
+func (c *cluster) expectProtectedChange(owner, partner *lab.Host, began time.Time) {
 	c.t.Helper()
-	var changed, synced api.Event
-	c.eventually(func() error { // the event follows the change of state
-		if changed, synced = c.lastEvent(owner, "replica-reassigned"), c.lastEvent(owner, "replica-synced"); !synced.Time.After(changed.Time.Time) {
-			return fmt.Errorf("%s has reported no resync since: %s", owner.Name, changed.Message)
+	var synced api.Event
+	c.eventually(func() error { // the events follow the change of state
+		changed := c.lastEvent(owner, "replica-reassigned")
+		if synced = c.lastEvent(owner, "replica-synced"); changed.Time.Before(began) || synced.Time.Before(began) {
+			return fmt.Errorf("%s has not reported both a change of pair and a resync; the last ones are %q and %q", owner.Name, changed.Message, synced.Message)
 		}
 		return nil
 	})
-	c.t.Logf("unprotected for %v: %s", synced.Time.Sub(changed.Time.Time), synced.Message)
+	// The owner delays its alarm, but the new partner's decisions show even a moment without a failover.
+	c.must(partner.API().Events(c.t.Context(), api.EventFilter{Since: began}, func(e api.Event) error {
+		if e.Kind == "unprotected" || e.Kind == "decision" && strings.Contains(e.Message, "lacks acknowledged writes") {
+			c.t.Errorf("the guest was unprotected: %s reports: %s", e.Node, e.Message)
+		}
+		return nil
+	}))
 	if compared, _ := strconv.ParseInt(regexp.MustCompile(`\d+`).FindString(synced.Message), 10, 64); compared > 32<<20 {
 		c.t.Errorf("the seed was not used: %s", synced.Message)
 	}
@@ -78,17 +85,19 @@ func TestPlannedMove(t *testing.T) {
 	c.powerOn(c.A)
 	c.waitForPair("till", c.B, third)
 
+	began := time.Now()
 	c.run(c.A, "vm set till --replica-on d")
 	c.waitForPair("till", c.B, fourth)
-	c.expectShortResync(c.B)
+	c.expectProtectedChange(c.B, fourth, began)
 	c.run(c.A, "vm verify till")
 	c.run(c.A, "vm set till --replica-on=")
 	c.waitTidy()
 
+	began = time.Now()
 	if out := c.run(c.A, "--output json migrate till --to c"); !strings.Contains(out, `"seeding"`) {
 		t.Errorf("the migration reports no seeding:\n%s", out)
 	}
-	c.expectShortResync(c.B)
+	c.expectProtectedChange(c.B, third, began)
 	c.waitForPair("till", third, c.B)
 	c.run(c.A, "vm verify till")
 	c.waitTidy()
