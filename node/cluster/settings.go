@@ -76,7 +76,10 @@ func (p *Peers) missedOlderNodes(ctx context.Context) string {
 		}
 		return p.Members.gate.HasShownLineage(clusterID, node) // which survives a restart of this agent
 	})
-	synced := AskAll(older, func(node string) (string, error) { return node, p.SyncIfReachable(ctx, node) })
+	ctx, cancel := context.WithTimeout(ctx, partnerSyncTimeout)
+	defer cancel()
+	// An agent that has just been upgraded has heard from no node yet, so unreachable nodes are tried too.
+	synced := AskAll(older, func(node string) (string, error) { return node, p.SyncWith(ctx, node) })
 	return strings.Join(slices.DeleteFunc(older, func(node string) bool { return slices.Contains(synced, node) }), " and ")
 }
 
