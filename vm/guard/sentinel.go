@@ -10,9 +10,8 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
-
-	"vmctl/vm/wait"
 )
 
 // ActivityLogInvalidator configures the guard to delete File when the agent disconnects from
@@ -25,7 +24,7 @@ type ActivityLogInvalidator struct {
 }
 
 // ActivityLogDeleteDelay is how long the guard waits, after the agent has disconnected, before it deletes
-// the activity log of recent disk writes. If QEMU exits within that time, the log is kept.
+// the activity log of recent disk writes. If QEMU exits within that time, the log is kept. A new connection ends the wait.
 const ActivityLogDeleteDelay = time.Second
 
 type sentinelServer struct {
@@ -52,12 +51,18 @@ func (s *ActivityLogInvalidator) listen() (*sentinelServer, error) {
 // because the log then misses disk writes. The next agent gets its one-byte greeting only
 // afterwards, so the log that it creates is not deleted by mistake.
 func (s *sentinelServer) run(ctx context.Context, log *slog.Logger) {
+	var accepting sync.WaitGroup
+	defer accepting.Wait()
 	defer s.listener.Close()
-	defer context.AfterFunc(ctx, func() { s.listener.Close() })()
-	for {
-		conn, err := s.listener.Accept()
-		if err != nil {
-			return
+	agents := make(chan net.Conn)
+	accepting.Go(func() { s.accept(ctx, agents) })
+	for conn := net.Conn(nil); ; {
+		if conn == nil {
+			select {
+			case conn = <-agents:
+			case <-ctx.Done():
+				return
+			}
 		}
 		stop := context.AfterFunc(ctx, func() { conn.Close() })
 		var one [1]byte
@@ -66,11 +71,32 @@ func (s *sentinelServer) run(ctx context.Context, log *slog.Logger) {
 		}
 		stop()
 		conn.Close()
-		if !wait.Sleep(ctx, ActivityLogDeleteDelay) {
+		select {
+		case conn = <-agents: // its guest may be paused until the greeting
+		case <-time.After(ActivityLogDeleteDelay):
+			conn = nil
+		case <-ctx.Done():
 			return
 		}
 		if err := removeDurably(s.file); err != nil {
 			log.Error("cannot remove the activity log after the agent disconnected", "error", err)
+		}
+	}
+}
+
+// accept passes connections on until ctx is done. After an error it closes the listener, so that no agent waits for a greeting.
+func (s *sentinelServer) accept(ctx context.Context, agents chan<- net.Conn) {
+	defer s.listener.Close()
+	for {
+		conn, err := s.listener.Accept()
+		if err != nil {
+			return
+		}
+		select {
+		case agents <- conn:
+		case <-ctx.Done():
+			conn.Close()
+			return
 		}
 	}
 }

@@ -62,3 +62,32 @@ func TestSentinel(t *testing.T) {
 		})
 	}
 }
+
+// TestSentinelGreetsAtOnce reconnects as an agent does while its guest is paused for new disk mirrors.
+func TestSentinelGreetsAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		file, listener := filepath.Join(t.TempDir(), "log"), pipeListener{conns: make(chan net.Conn), ctx: t.Context()}
+		go (&sentinelServer{file, listener}).run(t.Context(), slog.New(slog.DiscardHandler))
+		connect := func() net.Conn {
+			agent, guard := net.Pipe()
+			began := time.Now()
+			listener.conns <- guard
+			if _, err := agent.Read(make([]byte, 1)); err != nil || time.Since(began) > 0 {
+				t.Errorf("the greeting took %v: %v", time.Since(began), err)
+			}
+			if _, err := os.Stat(file); err == nil {
+				t.Error("the former log has outlasted the greeting")
+			}
+			if err := os.WriteFile(file, nil, 0o600); err != nil {
+				t.Error(err)
+			}
+			return agent
+		}
+		connect().Close()
+		connect()
+		time.Sleep(time.Minute)
+		if _, err := os.Stat(file); err != nil {
+			t.Errorf("the new log was deleted: %v", err)
+		}
+	})
+}
