@@ -4,6 +4,7 @@
 # A part is a make target. A+B runs two parts at once, B at idle priority. The exit status is 0 if all parts have passed.
 set -euo pipefail
 results=.cache/parts
+trap 'exit 130' INT # an interrupted make sometimes exits by itself, and Bash would then continue
 
 # tree_id identifies the content of all files that Git does not ignore, and the settings that change what a part tests.
 # It uses a temporary index and object directory, so the repository does not change.

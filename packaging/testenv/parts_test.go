@@ -15,6 +15,7 @@ import (
 const suiteMakefile = `one two three:
 	@echo $@ >>.cache/ran; echo output of $@
 	@test ! -e .cache/$@.interrupts || kill -$$(cat .cache/$@.interrupts) 0
+	@test ! -e .cache/$@.signals || kill -INT $$(cat .cache/$@.signals)
 	@test ! -e .cache/$@.edits || echo edited >>source
 	@test ! -e .cache/$@.fails
 `
@@ -115,12 +116,14 @@ func TestAnInterruptedRunResumes(t *testing.T) {
 	interrupts := make(chan os.Signal, 1)
 	signal.Notify(interrupts, os.Interrupt)
 	defer signal.Stop(interrupts)
-	for _, name := range []string{"INT", "KILL"} {
+	for name, prepare := range map[string]string{
+		"INT": "echo INT >.cache/two.interrupts", "KILL": "echo KILL >.cache/two.interrupts", "make survives INT": "echo $$ >.cache/two.signals",
+	} {
 		t.Run(name, func(t *testing.T) {
 			s := newSuite(t)
-			s.expect("echo "+name+" >.cache/two.interrupts; $parts run one two three", "one two", "")
+			s.expect(prepare+"; exec $parts run one two three", "one two", "")
 			s.expect(list, "", "passed unfinished pending")
-			s.expect("rm .cache/two.interrupts; "+run, "three two", allPassed)
+			s.expect("rm .cache/two.*; "+run, "three two", allPassed)
 		})
 	}
 }
