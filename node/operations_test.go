@@ -238,6 +238,7 @@ func TestAChangeThatAFailoverUndoesIsReported(t *testing.T) {
 	b.restartAfter(t, func(tx *store.Tx) error {
 		row, err := records.Guests.Get(tx, v.UUID)
 		row.Value.BeginEpoch(2)
+		row.Value.Operations = nil // b may have stopped before it learned that the creation had ended
 		return errors.Join(err, errOf(records.Guests.Put(tx, v.UUID, row.Value)))
 	})
 	runAgent(t, a.config).wantEvent(t, "operation-undone", "check these settings: memory")
