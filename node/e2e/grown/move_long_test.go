@@ -288,21 +288,21 @@ func BenchmarkPlannedMove(b *testing.B) {
 	c.run(c.A, "vm set till --protection resume")
 	waitForReplica("b")
 
-	var seeding, unprotected, bootOnly time.Duration
+	var seeding, bootOnly time.Duration
 	for next, previous := "c", "b"; b.Loop(); next, previous = previous, next {
 		c.eventually(func() error { return c.Node(next).CheckHasNoCopyOf(b.Context(), waitForReplica(previous).UUID) })
 		began := time.Now()
 		c.run(c.A, "vm set till --replica-on "+next)
 		waitForReplica(next)
-		outdated, bootable := c.lastEvent(c.A, "unprotected").Time.Time, c.lastEvent(c.A, "replica-bootable").Time.Time
-		if outdated.Before(began) || bootable.Before(outdated) {
+		c.expectProtectedChange(c.A, c.Node(next), began)
+		bootable := c.lastEvent(c.A, "replica-bootable").Time.Time
+		if bootable.Before(began) {
 			b.Fatalf("the events do not describe this move:\n%s", c.run(c.A, "events"))
 		}
-		seeding += outdated.Sub(began)
-		unprotected += bootable.Sub(outdated)
+		seeding += bootable.Sub(began)
 		bootOnly += c.lastEvent(c.A, "replica-synced").Time.Sub(bootable)
 	}
-	for unit, total := range map[string]time.Duration{"s-seeding": seeding, "s-unprotected": unprotected, "s-boot-only": bootOnly} {
+	for unit, total := range map[string]time.Duration{"s-seeding": seeding, "s-boot-only": bootOnly} {
 		b.ReportMetric(total.Seconds()/float64(b.N), unit)
 	}
 }
