@@ -26,6 +26,7 @@ type scriptedQEMU struct {
 	hung               bool // the monitor does not answer
 	ignoresPowerButton bool // the guest ignores the power button
 	guardHung          bool // the guard does not answer
+	guardResumesUntil  time.Time
 	events             chan qmp.Event
 	gone               chan struct{}
 	record             *guard.ExitRecord
@@ -285,6 +286,25 @@ func TestExclusive(t *testing.T) {
 		}
 		if err := g.WithRunStateLock(t.Context(), nil); !errors.Is(err, ErrStopped) {
 			t.Errorf("an operation on a stopped guest: %v", err)
+		}
+		g.Close()
+	})
+}
+
+func (s *scriptedQEMU) Status(context.Context) (guard.Status, error) {
+	return guard.Status{Resuming: time.Now().Before(s.guardResumesUntil)}, nil
+}
+
+// TestPauseWaitsForTheGuard pauses a guest whose previous agent died during a checkpoint. The guard's `cont` would undo the pause.
+func TestPauseWaitsForTheGuard(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, g := newScriptedQEMU(t)
+		s.guardResumesUntil = time.Now().Add(time.Second)
+		if err := g.Pause(t.Context()); err != nil || time.Now().Before(s.guardResumesUntil) {
+			t.Errorf("the pause returned %v before the guard had finished: %v", time.Until(s.guardResumesUntil), err)
+		}
+		if err := g.Kill(t.Context()); err != nil {
+			t.Error(err)
 		}
 		g.Close()
 	})

@@ -68,6 +68,7 @@ type Machine struct {
 	exclusive       chan struct{} // the lock of WithRunStateLock: receive to lock, send to unlock
 	failureReason   atomic.Value  // the ExitReason passed to KillWithExitReason, or nil
 	onlyLacksSpace  atomic.Bool   // every error that has paused the guest was a lack of space or quota
+	guardMayResume  atomic.Bool   // the guard may still be undoing a pause that was never ended
 	stopRequested   chan struct{} // closed once this agent has requested a stop
 	stopRequestOnce chan struct{} // holds one value; the caller that receives it closes stopRequested
 	closing         chan struct{}
@@ -99,6 +100,7 @@ func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
 	lookup := func(path string) (disk.ReferencedFiles, bool, error) { return externalDiskNeeds(m.Spec(), path) }
 	m.monitor = jailedMonitor{monitor, &guard.JailMounter{PID: m.guard.QEMUPID(), LookupExternalDisk: lookup}}
 	m.client, _ = monitor.(*qmp.Client)
+	m.guardMayResume.Store(true)
 	// Subscribe before reading the state, so that no change is missed.
 	events, cancel := monitor.Events()
 	state, err := m.queryRunState(ctx)
@@ -203,7 +205,10 @@ func (m *Machine) WithRunStateLock(ctx context.Context, f func(context.Context) 
 	if m.hasExited() {
 		return m.stoppedError()
 	}
-	err := f(ctx)
+	err := m.awaitGuardResume(ctx)
+	if err == nil {
+		err = f(ctx)
+	}
 	if err != nil && m.hasExited() {
 		return errors.Join(m.stoppedError(), err)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"vmctl/vm/qmp"
+	"vmctl/vm/wait"
 )
 
 // The following methods pause a guest for a checkpoint or a snapshot. The caller runs inside
@@ -50,7 +51,33 @@ func (m *Machine) AnnouncePause(ctx context.Context, pauseID uint64, timeout tim
 // EndPause notifies the guard that the pause is over. expired reports whether the guard had already
 // resumed the guest.
 func (m *Machine) EndPause(ctx context.Context, pauseID uint64) (expired bool, err error) {
-	return m.guard.EndPause(ctx, pauseID)
+	if expired, err = m.guard.EndPause(ctx, pauseID); err != nil {
+		m.guardMayResume.Store(true)
+	}
+	return expired, err
+}
+
+const guardResumePollInterval = 20 * time.Millisecond
+
+// awaitGuardResume waits until the guard has finished resuming the guest, as it does when an agent dies during a checkpoint.
+// Until then the guard refuses a new pause, and its `cont` would undo any other stop.
+func (m *Machine) awaitGuardResume(ctx context.Context) error {
+	for m.guardMayResume.Load() {
+		statusCtx, cancel := context.WithTimeout(ctx, guardTimeout)
+		status, err := m.guard.Status(statusCtx)
+		cancel()
+		if err != nil {
+			return fmt.Errorf("ask the guard of guest %q whether it is resuming the guest: %w", m.Spec().Name, err)
+		}
+		if !status.Resuming {
+			m.guardMayResume.Store(status.OpenPauseID != 0)
+			break
+		}
+		if !wait.Sleep(ctx, guardResumePollInterval) {
+			return fmt.Errorf("wait for the guard of guest %q to resume it after an interrupted checkpoint: %w", m.Spec().Name, ctx.Err())
+		}
+	}
+	return nil
 }
 
 // ResumeIfLeftPausedByAgent resumes the guest if a previous agent process paused it for a
