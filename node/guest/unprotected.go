@@ -2,6 +2,8 @@ package guest
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"os"
 	"time"
 
@@ -15,6 +17,9 @@ import (
 // releaseTimeout limits the steps of ReleaseReplica that hold the step lock.
 const releaseTimeout = 3 * time.Second
 
+// ErrDiskNotIntact means that the owner's disk may lack data that the replica has.
+var ErrDiskNotIntact = errors.New("the replica may be the only intact copy")
+
 // MayReleaseReplica reports whether this node owns an unprotected guest whose own disks have all of its data, as far as its
 // state shows, and has not yet told the partner to delete its copy.
 func MayReleaseReplica(now state.State) bool {
@@ -23,10 +28,18 @@ func MayReleaseReplica(now state.State) bool {
 		local.DiskFailure == "" && now.DiskHealth() == state.DiskHealth{} && local.Prepared == 0 && !HasOperationInProgress(now)
 }
 
-// ReleaseReplica tells the partner to delete its copy of an unprotected guest. It does nothing while the guest is busy, or while
-// one of its disks here is not intact, because that copy may then be the only one.
+// ReleaseReplica tells the partner to delete its copy of an unprotected guest. It does nothing while the guest is busy, and
+// fails while one of its disks here is not intact, because that copy may then be the only one.
 func (g *Guest) ReleaseReplica(ctx context.Context) error {
-	if g.IsInUse(operation.All) || !g.areDisksIntact(ctx) || !g.TryLockStep() {
+	if g.IsInUse(operation.All) {
+		return nil
+	}
+	for _, d := range g.Spec().LocalDisks() {
+		if err := g.checkIntact(ctx, d); err != nil {
+			return fmt.Errorf("%w: disk %s: %w", ErrDiskNotIntact, d.Name, err)
+		}
+	}
+	if !g.TryLockStep() {
 		return nil
 	}
 	defer g.UnlockStep()
@@ -41,22 +54,26 @@ func (g *Guest) ReleaseReplica(ctx context.Context) error {
 	return g.UpdateOwnedRecord(func(r *records.Guest) { r.NeedsNoReplica = true })
 }
 
-// areDisksIntact reports whether each disk can be read, and is not cut short. Unlike for a failover, any error counts.
-func (g *Guest) areDisksIntact(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, g.diskTimeout())
+// checkIntact returns an error unless the disk can be read and is not cut short. Unlike for a failover, any error counts.
+func (g *Guest) checkIntact(ctx context.Context, d specs.Disk) error {
+	probeCtx, cancel := context.WithTimeout(ctx, g.diskTimeout())
 	defer cancel()
-	for _, d := range g.Spec().LocalDisks() {
-		file, least := g.DiskFile(d), int64(1)
-		if disk.IsThinVolume(file.Path) {
-			g.host.Pools.ProblemAt(ctx, file.Path) // activates the volume after a reboot
-		}
-		if file.Format == specs.FormatRaw {
-			least = max(least, int64(d.Size))
-		}
-		info, err := disk.WithinDeadline(ctx, file.Path, func() (os.FileInfo, error) { return os.Stat(file.Path) })
-		if err != nil || info.Mode().IsRegular() && !d.IsFirmwareOrTPM() && info.Size() < least || disk.ProbeImage(ctx, file.Path, false) != nil {
-			return false
-		}
+	file, least := g.DiskFile(d), int64(1)
+	if disk.IsThinVolume(file.Path) {
+		g.host.Pools.ProblemAt(probeCtx, file.Path) // activates the volume after a reboot
 	}
-	return true
+	if file.Format == specs.FormatRaw {
+		least = max(least, int64(d.Size))
+	}
+	info, err := disk.WithinDeadline(probeCtx, file.Path, func() (os.FileInfo, error) { return os.Stat(file.Path) })
+	if err != nil {
+		return err
+	}
+	if info.Mode().IsRegular() && !d.IsFirmwareOrTPM() && info.Size() < least {
+		return fmt.Errorf("%s is cut short at %d bytes", file.Path, info.Size())
+	}
+	if err := disk.ProbeImage(probeCtx, file.Path, false); err != nil || file.Format != specs.FormatQcow2 {
+		return err
+	}
+	return disk.QEMUImg{Path: g.host.Host.QEMUImg}.CheckQcow2(ctx, file.Path, int64(d.Size))
 }

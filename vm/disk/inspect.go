@@ -58,6 +58,21 @@ func (t QEMUImg) InfoWithFormat(ctx context.Context, path, format string) (Info,
 	return info, nil
 }
 
+// exitCheckLeaks is the exit code of `qemu-img check` for an image that only wastes space.
+const exitCheckLeaks = 3
+
+// CheckQcow2 returns an error if a qcow2 image of the given virtual size is damaged or truncated. While a guest allocates
+// clusters, an intact image can appear damaged too.
+func (t QEMUImg) CheckQcow2(ctx context.Context, path string, size int64) error {
+	ctx, cancel := scanContext(ctx, size)
+	defer cancel()
+	if _, code, err := t.run(ctx, "check", "-U", "-f", "qcow2", qemuName(path)); err != nil && code != exitCheckLeaks {
+		first, _, _ := strings.Cut(err.Error(), "\n")
+		return fmt.Errorf("check %s: %s", path, first)
+	}
+	return nil
+}
+
 func parseInfo(output []byte) (Info, error) {
 	var raw struct {
 		Format      string `json:"format"`
