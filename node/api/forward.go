@@ -7,9 +7,11 @@ import (
 	"io"
 	"log/slog"
 	"net/http"
+	"net/http/httptrace"
 	"net/http/httputil"
 	"net/url"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -100,14 +102,19 @@ func (b *Backend) forward(w http.ResponseWriter, r *http.Request, proxy *httputi
 	watched := make(chan struct{})
 	go func() { defer close(watched); watchRoute(ctx, route, cancel) }()
 	defer func() { cancel(nil); <-watched }()
+	var hasDialed, hasConnected atomic.Bool
+	trace := &httptrace.ClientTrace{GetConn: func(string) { hasDialed.Store(true) }, GotConn: func(httptrace.GotConnInfo) { hasConnected.Store(true) }}
 	proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, err error) {
 		if cause := context.Cause(ctx); cause != nil {
 			err = cause
 		}
-		b.writeError(w, r, Errorf(Unreachable, "forward the request to %s: %v", destination, err).
-			WithHint("The command may or may not have taken effect. See `vmctl cluster status`."))
+		hint := "The command may or may not have taken effect."
+		if hasDialed.Load() && !hasConnected.Load() {
+			hint = "The command has had no effect. That node may have just failed or be restarting, so run it again in a few seconds."
+		}
+		b.writeError(w, r, Errorf(Unreachable, "forward the request to %s: %v", destination, err).WithHint("%s See `vmctl cluster status`.", hint))
 	}
-	proxy.ServeHTTP(w, r.WithContext(ctx))
+	proxy.ServeHTTP(w, r.WithContext(httptrace.WithClientTrace(ctx, trace)))
 }
 
 // watchRoute calls cancel when two consecutive calls of route fail.

@@ -80,6 +80,25 @@ func TestOwnerUnreachable(t *testing.T) {
 	}
 }
 
+// TestUnsentRequestHasHadNoEffect checks the time between an owner's failure and the moment at which it counts as unreachable.
+func TestUnsentRequestHasHadNoEffect(t *testing.T) {
+	first, _, c, stop := startPair(t)
+	stop()
+	if _, err := c.Act(t.Context(), "web", Start, 0); !strings.Contains(asErrorOrZero(err).Hint, "has had no effect") {
+		t.Errorf("a refused connection gives %+v", asErrorOrZero(err))
+	}
+	first.route = func(string) (http.RoundTripper, error) {
+		return &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) {
+			near, far := net.Pipe()
+			go func() { _, _ = far.Read(make([]byte, 4096)); far.Close() }()
+			return near, nil
+		}}, nil
+	}
+	if _, err := c.Act(t.Context(), "web", Start, 0); !strings.Contains(asErrorOrZero(err).Hint, "may or may not") {
+		t.Errorf("a connection that ends after the request gives %+v", asErrorOrZero(err))
+	}
+}
+
 // roundTripFunc adapts a function to http.RoundTripper, to script the peer's responses.
 type roundTripFunc func(*http.Request) (*http.Response, error)
 
