@@ -146,7 +146,7 @@ func (s *Viewer) viewFallback(g *guest.Guest) *api.ReplicaFallbackState {
 		ok = ok && now.ReplicationPhase() != state.Synced && !replication.ReplicaStatus(now, s.Peers.IsReachable(partner)).IsBootable &&
 			now.Record().Spec.Protection.Level != specs.ProtectNone
 	}
-	if !ok {
+	if !ok || now.IsUnseated() {
 		return nil
 	}
 	view := &api.ReplicaFallbackState{To: fallback.To, Bytes: fallback.Bytes, Unflushed: fallback.Unflushed}
