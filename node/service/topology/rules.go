@@ -167,7 +167,7 @@ func (s *Service) WarningsAfterChange(g *guest.Guest, old specs.Spec) []string {
 		at.Replica = wanted
 	}
 	now, afterFailure := r.broken(spec, at, r.positions())
-	if len(now) > 0 && s.Peers.Any() {
+	if len(now) > 0 && len(r.peersWithLabels(spec)) > 0 {
 		now[len(now)-1] += "; `vmctl migrate " + spec.Name + "` moves it"
 	}
 	if label := r.missingLabel(spec, is.Home); label != "" && is.Failback == specs.FailbackWhenSynced {

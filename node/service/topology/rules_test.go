@@ -53,6 +53,12 @@ func TestHostLabelsInAPair(t *testing.T) {
 		wantWarning(t, v.Warnings, "`vmctl migrate db` moves it")
 		_, err = n.Topology.CheckDestination(n.Guests.Get(v.UUID), "b", false)
 		n.Must(err)
+
+		v, err = n.Editor.Change(t.Context(), "db", []byte(`{"recovery": {"host_labels": ["rack=3"]}}`), false)
+		n.Must(err)
+		if want := "db is on node a, which lacks its host label rack=3"; !slices.Equal(v.Warnings, []string{want}) {
+			t.Errorf("no node has the label, so no migration helps; the warnings are %q", v.Warnings)
+		}
 	})
 }
 
