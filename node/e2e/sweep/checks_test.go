@@ -188,7 +188,10 @@ func (s *site) check(ctx context.Context, expect func(facts) error) error {
 		if v, err = s.observe(ctx); err != nil {
 			return err
 		}
-		return cmp.Or(expect(v.facts), s.checkDiverged(v), s.checkFiles(v), s.compareStoppedReplicas(ctx, v))
+		if err := expect(v.facts); err != nil {
+			return err
+		}
+		return cmp.Or(s.checkDiverged(v), s.checkFiles(v), s.checkContent(v), s.compareStoppedReplicas(ctx, v))
 	}); err != nil {
 		return err
 	}
@@ -334,7 +337,7 @@ func belongsTo(path, uuid string) bool { return strings.Contains(path, uuid[:8])
 // imagesOf lists a host's disk images of a guest, apart from diverged ones.
 func (s *site) imagesOf(h *lab.Host, uuid string) []string {
 	return slices.DeleteFunc(s.filesOf(h), func(path string) bool {
-		return !belongsTo(path, uuid) || !imageFile.MatchString(path) || strings.Contains(path, "/kept-epoch-")
+		return !belongsTo(path, uuid) || !imageFile.MatchString(path) || strings.Contains(path, "/kept-epoch-") || s.isKept(path)
 	})
 }
 
@@ -343,7 +346,7 @@ func (s *site) checkFiles(v view) error {
 	for _, h := range s.Nodes() {
 		for _, path := range s.filesOf(h) {
 			isOwned := slices.ContainsFunc(v.guests, func(guest api.VM) bool { return belongsTo(path, guest.UUID) })
-			if !hostFile.MatchString(path) && (temporaryFile.MatchString(path) || !isOwned && !s.emptyFiles[path]) {
+			if !hostFile.MatchString(path) && !s.isKept(path) && (temporaryFile.MatchString(path) || !isOwned && !s.emptyFiles[path]) {
 				return fmt.Errorf("%s has the leftover file %s", h.Name, path)
 			}
 		}
@@ -437,6 +440,9 @@ func (s *site) empty(ctx context.Context, v view) error {
 	err = errors.Join(os.RemoveAll(s.scratch), os.Mkdir(s.scratch, 0o700))
 	for _, h := range s.Nodes() {
 		err = errors.Join(err, h.ClearSerialTraces())
+	}
+	for _, path := range s.keptFiles() {
+		err = errors.Join(err, os.Remove(path))
 	}
 	return err
 }

@@ -134,6 +134,7 @@ func (s *site) run(ctx context.Context, c crash) ([]point, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.content = c.operation.content
 	untilPoint, reached := context.WithCancel(ctx)
 	defer reached()
 	recorder := newPointRecorder(s, c, reached)

@@ -21,10 +21,20 @@ type operation struct {
 	level   string // of the guest in the sweep; the default is restart
 	toThird bool   // the destination is not the guest's partner, which takes three hosts
 	copies  bool   // the new guest has the settings and the data of the old one
+	content content
 	prepare []step // precede the request, and are not interrupted in the sweep
 	request step
 	changes func(*call) facts
 }
+
+// content says what an operation promises about the data of the disk named data.
+type content int
+
+const (
+	noContent     content = iota
+	wholeOrAbsent         // if the guest has the disk, it has the image's data
+	alwaysKept            // in addition, a host keeps that data if the guest lacks the disk
+)
 
 type step func(context.Context, *call) error
 
@@ -58,11 +68,13 @@ var operations = []operation{
 		return facts{c.id + "/replica-on": c.destination, c.id + "/replica": c.destination}
 	}},
 	{name: "disk-add", request: addDisk, changes: sets("/data", fmt.Sprint(dataDiskSize))},
+	{name: "disk-add-image", content: wholeOrAbsent, request: addImage, changes: sets("/data", fmt.Sprint(smallGuest.data))},
 	{name: "disk-grow", request: growDisk, changes: func(c *call) facts { return facts{c.id + "/disk0": fmt.Sprint(c.size.disk + c.growth)} }},
 	{name: "disk-move", request: moveDisk(false), changes: sets("/disk0/pool", poolName)},
 	{name: "disk-move-replica", request: moveDisk(true), changes: sets("/disk0/replica-pool", poolName)},
 	{name: "disk-remove", prepare: []step{addDisk}, request: removeDisk, changes: sets("/data", "")},
 	{name: "disk-remove-stopped", prepare: []step{addDisk, kill}, request: removeDisk, changes: sets("/data", "")},
+	{name: "disk-detach", content: alwaysKept, prepare: []step{addImage}, request: detachDisk, changes: sets("/data", "")},
 	{name: "restore", prepare: []step{snapshot, addDisk}, request: restore, changes: func(c *call) facts {
 		return facts{c.id + "/restored": yes, c.id + "/data": ""}
 	}},
@@ -161,6 +173,19 @@ func setLevel(level string) step {
 
 func addDisk(ctx context.Context, c *call) error {
 	return errorOf(api.DeviceClient{Client: c.client}.Add(ctx, c.name, "disks", map[string]any{"name": "data", "size": dataDiskSize}))
+}
+
+func addImage(ctx context.Context, c *call) error {
+	image, err := c.image(smallGuest)
+	if err != nil {
+		return err
+	}
+	disk := map[string]any{"name": "data", "image": image, "size": smallGuest.data, "format": "raw"}
+	return errorOf(api.DeviceClient{Client: c.client}.Add(ctx, c.name, "disks", disk))
+}
+
+func detachDisk(ctx context.Context, c *call) error {
+	return errorOf(api.DeviceClient{Client: c.client}.Remove(ctx, c.name, "disks", "data", false))
 }
 
 func growDisk(ctx context.Context, c *call) error {

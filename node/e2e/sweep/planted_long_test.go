@@ -50,6 +50,15 @@ var plantedFaults = []plantedFault{
 	{name: "different replica", symptom: "the replica of web differs", plant: func(_ context.Context, c *call, v api.VM, _ *sync.WaitGroup) error {
 		return overwrite(c.imagesOf(c.B, v.UUID)[0], 128*sectorSize)
 	}},
+	{name: "empty disk", symptom: "lacks the data of its image", changes: facts{"web/data": "1048576"},
+		plant: func(ctx context.Context, c *call, _ api.VM, _ *sync.WaitGroup) error {
+			c.content = wholeOrAbsent
+			return addDisk(ctx, c)
+		}},
+	{name: "deleted disk", symptom: "no host has kept the data", plant: func(ctx context.Context, c *call, _ api.VM, _ *sync.WaitGroup) error {
+		c.content = alwaysKept
+		return errors.Join(addImage(ctx, c), removeDisk(ctx, c))
+	}},
 	{name: "leftover image", symptom: "leftover file of web", plant: func(_ context.Context, _ *call, v api.VM, _ *sync.WaitGroup) error {
 		return os.WriteFile(filepath.Join(filepath.Dir(v.Disks[0].Path), "disk0-2.raw"), nil, 0o600)
 	}},

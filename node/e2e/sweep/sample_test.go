@@ -76,7 +76,7 @@ func (b *bench) runCrash(ctx context.Context, c crash) (points []point, _ error)
 func (c crash) replayCommand() string { return fmt.Sprintf("make sweep-replay CASE=%s", c) }
 
 // sampledOperations are those from which TestSample chooses.
-var sampledOperations = []string{"rename"}
+var sampledOperations = []string{"rename", "migrate", "disk-add", "disk-grow", "disk-detach", "clone", "remove"}
 
 const sampledCrashes = 3
 

@@ -46,6 +46,7 @@ type scenario struct {
 	began      time.Time
 	logOffsets map[*lab.Host]int64
 	patience   time.Duration
+	content    content
 
 	mu       sync.Mutex
 	diary    []string
