@@ -3,6 +3,7 @@
 package grown
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 )
@@ -39,8 +40,15 @@ func TestPlacementHolds(t *testing.T) {
 	c.run(c.A, "--node c vm create three --memory 32M --disk size=16M --protection resume --start")
 	c.guests++
 	c.waitProtected()
-	if out := c.run(third, "node shutdown"); strings.Count(out, "has its replica on another node") != 3 {
-		t.Errorf("the shutdown has not moved all replicas:\n%s", out)
+	c.run(c.A, "--node c vm create idle --memory 32M --disk size=16M --protection restart")
+	c.eventually(func() error {
+		if v, err := third.API().VM(t.Context(), "idle"); err != nil || v.Redundancy == nil || !v.Redundancy.ReplicaCurrent {
+			return fmt.Errorf("idle has no current replica: %+v, %v", v.Redundancy, err)
+		}
+		return nil
+	})
+	if out := c.run(third, "node shutdown"); strings.Count(out, "has its replica on another node") != 4 || strings.Contains(out, "of 5 guests") {
+		t.Errorf("the shutdown has not moved the replicas of all four guests:\n%s", out)
 	}
 	if out, _ := c.A.RunVmctl(t.Context(), "status"); !strings.Contains(out, "NOT PROTECTED") || !strings.Contains(out, "third vote c") {
 		t.Errorf("no vote is left for a failover, but:\n%s", out)

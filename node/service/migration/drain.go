@@ -295,12 +295,19 @@ func (d *Drainer) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 		if g.IsRunning() || g.ShouldRun() {
 			return g.SwitchOver(ctx)
 		}
-		if g.TransferStoppedGuest(ctx) == nil {
-			d.Journal.Record(events.Info, "guest-handed-over", g.Name(), fmt.Sprintf("%s, which is stopped, switched over to %s", g.Name(), g.OwnerName()))
+		if d.transferStopped(ctx, g) == nil {
 			return nil
 		}
 	}
 	return d.migrator.evacuate(ctx, g, d.drain.update)
+}
+
+func (d *Drainer) transferStopped(ctx context.Context, g *guest.Guest) error {
+	err := g.TransferStoppedGuest(ctx)
+	if err == nil {
+		d.Journal.Record(events.Info, "guest-handed-over", g.Name(), fmt.Sprintf("%s, which is stopped, switched over to %s", g.Name(), g.OwnerName()))
+	}
+	return err
 }
 
 // checkDrainable returns an error if no guest can leave this node. It exchanges state with the other nodes first,

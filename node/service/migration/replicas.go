@@ -29,6 +29,7 @@ func (d *Drainer) hasThirdNode() bool { return len(d.Peers.Names()) > 1 }
 // deadline of ctx.
 func (d *Drainer) awaitReplicas(ctx context.Context) (report api.DrainedReplicas) {
 	pending := d.topology.DependentGuests()
+	d.drain.reset() // or the guests that have just left would count twice
 	d.drain.addGuests(len(pending))
 	began, changedAt, seen := time.Now(), time.Now(), map[string]string{}
 	for ; ; wait.Sleep(ctx, replicaPollInterval) {

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/service/guests"
 	"vmctl/node/state"
@@ -93,12 +94,29 @@ func (d *Drainer) DrainForShutdown(ctx context.Context, cause string) (api.NodeS
 		}
 	}
 	if d.hasThirdNode() && !d.hasShutDown { // the agent's exit repeats the drain
+		if refusal == nil {
+			d.handOverStoppedGuests(ctx)
+		}
 		d.shedReplicas(ctx, timeout/2, &report)
 	}
 	d.hasShutDown, report.Warnings = true, append(report.Warnings, d.placementWarnings(report.Moved)...)
 	d.Journal.Record(events.Info, "node-empty", "",
 		fmt.Sprintf("guests moved to other nodes: %d; stopped: %d; still running: %d", len(report.Moved), len(report.Stopped), len(report.Stay)))
 	return report, nil
+}
+
+// handOverStoppedGuests gives each stopped guest to its partner if that takes no copy. Only an owner can make a new replica.
+func (d *Drainer) handOverStoppedGuests(ctx context.Context) {
+	for _, g := range d.Guests.List() {
+		partner := d.Peers.PartnerOf(g.ID)
+		if !g.IsOwner() || g.IsRunning() || g.ShouldRun() || !d.isReplicated(g) || g.IsInUse(operation.All) ||
+			d.Peers.Info(partner).MissingPrerequisites[g.ID] != "" || d.topology.CheckHostLabels(g.Spec(), partner) != nil {
+			continue
+		}
+		if err := d.transferStopped(ctx, g); err != nil {
+			g.Log.Info("the stopped guest stays on this node during its shutdown", "reason", err)
+		}
+	}
 }
 
 // shedReplicas gives the owners of the replicas on this node some time to move them, so that their guests stay protected.
