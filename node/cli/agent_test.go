@@ -276,8 +276,9 @@ func TestSingularAndPlural(t *testing.T) {
 		answer any
 		say    string
 	}{
-		{"node maintenance on", api.MaintenanceResult{Node: "a", Stay: []api.UnmigratedGuest{one}}, "1 guest stays on a\n"},
-		{"node maintenance on", api.MaintenanceResult{Node: "a", Stay: []api.UnmigratedGuest{one, one}}, "2 guests stay on a\n"},
+		{"node maintenance on", api.MaintenanceResult{Node: "a", On: true, Stay: []api.UnmigratedGuest{one}}, "1 guest stays on a\n"},
+		{"node maintenance on", api.MaintenanceResult{Node: "a", On: true, Stay: []api.UnmigratedGuest{one, one}}, "2 guests stay on a\n"},
+		{"node maintenance on", api.MaintenanceResult{Node: "a"}, "was turned off during the drain\n"},
 		{"node shutdown", api.NodeShutdownResult{Node: "a", Stay: []api.UnmigratedGuest{one}}, "1 guest could not be stopped on a\n"},
 		{"node notify-test", []api.NotifyTest{{}}, "1 of 1 target failed"},
 		{"node notify-test", []api.NotifyTest{{}, {OK: true}}, "1 of 2 targets failed"},
@@ -363,7 +364,7 @@ func TestNodeProblemsAreReported(t *testing.T) {
 	}{
 		"node notify-test": {[]api.NotifyTest{{Target: "syslog", OK: true}, {Target: "webhook x", Error: "403 Forbidden"}}, 1,
 			"webhook x  FAILED: 403 Forbidden"},
-		"node maintenance on": {api.MaintenanceResult{Moved: []string{"web"}, Stay: []api.UnmigratedGuest{{VM: "db", Reason: "it is not protected"}},
+		"node maintenance on": {api.MaintenanceResult{On: true, Moved: []string{"web"}, Stay: []api.UnmigratedGuest{{VM: "db", Reason: "it is not protected"}},
 			Stopped: []api.UnmigratedGuest{{VM: "old", Reason: "its replica is outdated"}}}, 4, "old  is stopped and stays here: its replica is outdated"},
 		"node shutdown": {api.NodeShutdownResult{Stopped: []api.UnmigratedGuest{{VM: "db", Reason: "guest; it is not protected"}},
 			Stay: []api.UnmigratedGuest{{VM: "web", Reason: "hangs"}}}, 1,

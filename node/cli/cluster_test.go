@@ -78,7 +78,7 @@ func TestThreeNodesAreNotToldOfAPair(t *testing.T) {
 		serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			cluster := `{"name":"shop","mode":"witness","self":"a","members":[` + test.members + `]}`
 			answers := map[string]string{"/v1/cluster": cluster, "/v1/status": `{"cluster":` + cluster + `}`, "/v1/vms": `[{"name":"db","owner":"c"}]`}
-			fmt.Fprintln(w, cmp.Or(answers[r.URL.Path], `{"node":"a","moved":["db"]}`))
+			fmt.Fprintln(w, cmp.Or(answers[r.URL.Path], `{"node":"a","on":true,"moved":["db"]}`))
 		}), nil)
 		if code, stdout, stderr := run("", splitArgs(test.command)...); code != 0 || !strings.Contains(stdout, test.want) {
 			t.Errorf("%s with the members %s: exit code %d, want %q in:\n%s%s", test.command, test.members, code, test.want, stdout, stderr)

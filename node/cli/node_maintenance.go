@@ -37,7 +37,7 @@ func nodeMaintenance(c *cli.Context) error {
 	}
 	printWarnings(c, report.Warnings...)
 	err = printResult(c, report, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "maintenance on node %s is %s\n", report.Node, args[0])
+		fmt.Fprintf(w, "maintenance on node %s is %s\n", report.Node, ifElse(report.On, "on", "off"))
 		owners := ownersOf(c, report.Moved, report.Node)
 		for _, name := range report.Moved {
 			fmt.Fprintf(w, "%s\t%s\n", name, movedText(report.MovedStates[name], owners[name]))
@@ -50,6 +50,10 @@ func nodeMaintenance(c *cli.Context) error {
 		}
 		printDrainedReplicas(w, report.Replicas)
 	})
+	if err == nil && args[0] == "on" && !report.On {
+		return api.Errorf(api.Conflict, "node maintenance on: maintenance on %s was turned off during the drain", report.Node).
+			WithHint("Do not switch %s off. `vmctl vm ls` shows where the guests are.", report.Node)
+	}
 	if err == nil && len(report.Stay) > 0 {
 		verb := ifElse(len(report.Stay) == 1, "stays", "stay")
 		return api.Errorf(api.Conflict, "node maintenance on: %s %s on %s", pluralize(len(report.Stay), "guest"), verb, report.Node).

@@ -75,7 +75,11 @@ func (g *Guest) TransferOwnership(ctx context.Context, pausedAt records.Switchov
 	return err
 }
 
+// requestSwitchover is the commit point of every planned move. The partner's drain may have ended during the copy or the shutdown before it.
 func (g *Guest) requestSwitchover(ctx context.Context, isMigrated bool) error {
+	if err := g.host.Peers.CheckAcceptsGuests(g.Primary.ReplicaNode()); err != nil {
+		return err
+	}
 	keepsCopy := g.keepsCopy()
 	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
 		return ha.Switchover{ID: id, Guest: guest, StateFullyMigrated: isMigrated, KeepsCopy: keepsCopy}

@@ -159,35 +159,69 @@ func (d *Drainer) maintain(ctx context.Context, enable, withReplicas bool) (api.
 	defer d.drain.reset()
 	drainCtx, end := d.maintenanceContext(ctx)
 	defer end()
-	for _, result := range d.evacuateAll(drainCtx, refusal) {
-		g, err := result.guest, result.err
-		switch {
-		case g.State().Removed(): // the user removed the guest during the drain
-		case err == nil:
-			report.Moved = append(report.Moved, g.Name())
-		case g.IsRunning() || g.ShouldRun():
-			report.Stay = append(report.Stay, api.UnmigratedGuest{VM: g.Name(), Reason: err.Error()})
-		default:
-			report.Stopped = append(report.Stopped, api.UnmigratedGuest{VM: g.Name(), Reason: err.Error()})
+	results := map[string]*drainResult{}
+	for isFirst := true; ; isFirst = false { // repeat, because a guest may fail over to this node during the drain
+		pending := d.pendingGuests(results)
+		if len(pending) == 0 && !isFirst {
+			break
+		}
+		d.evacuateAll(drainCtx, pending, refusal)
+		d.awaitPostCopy(drainCtx)
+		report.Moved, report.Stay, report.Stopped = classify(results)
+		report.MovedStates = d.waitForMigratedGuests(ctx, report.Moved)
+		if withReplicas {
+			report.Replicas = new(d.awaitReplicas(drainCtx))
 		}
 	}
+	report.On = d.Self.InMaintenance()
+	report.Warnings = d.placementWarnings(report.Moved)
+	if !report.On {
+		return report, nil
+	}
+	for _, stay := range report.Stay {
+		d.Journal.Record(events.Warning, "guest-stays", stay.VM,
+			fmt.Sprintf("%s stays on this node, although the node is in maintenance: %s", stay.VM, stay.Reason))
+	}
+	return report, nil
+}
+
+// pendingGuests adds to results, by UUID, the guests that the drain has yet to move, and returns them. Those include a guest that has come back.
+func (d *Drainer) pendingGuests(results map[string]*drainResult) (pending []*drainResult) {
+	for _, g := range d.Guests.List() {
+		if now, last := g.State(), results[g.ID]; now.IsOwner() && (last == nil || last.err == nil && now.Epoch() > last.epoch) {
+			results[g.ID] = &drainResult{guest: g, epoch: now.Epoch()}
+			pending = append(pending, results[g.ID])
+		}
+	}
+	return pending
+}
+
+// classify lists the guests of a drain by their outcome, in the order of their names.
+func classify(results map[string]*drainResult) (moved []string, stay, stopped []api.UnmigratedGuest) {
+	moved, stay, stopped = []string{}, []api.UnmigratedGuest{}, []api.UnmigratedGuest{}
+	for _, result := range slices.SortedFunc(maps.Values(results), func(a, b *drainResult) int { return cmp.Compare(a.guest.Name(), b.guest.Name()) }) {
+		switch g, err := result.guest, result.err; {
+		case g.State().Removed(): // the user removed the guest during the drain
+		case err == nil:
+			moved = append(moved, g.Name())
+		case g.IsRunning() || g.ShouldRun():
+			stay = append(stay, api.UnmigratedGuest{VM: g.Name(), Reason: err.Error()})
+		default:
+			stopped = append(stopped, api.UnmigratedGuest{VM: g.Name(), Reason: err.Error()})
+		}
+	}
+	return moved, stay, stopped
+}
+
+// awaitPostCopy waits until no guest needs memory from this host, which may be powered off next.
+func (d *Drainer) awaitPostCopy(ctx context.Context) {
 	for _, g := range d.Guests.List() {
 		if g.Secondary.PostCopyEndpoint().IsServingMemory() {
 			d.drain.addGuests(1)
 			d.drain.update(api.Migration{VM: g.Name(), Phase: string(migrate.PostCopy), Phases: []api.MigrationPhase{}})
 		}
 	}
-	d.Guests.WaitForPostCopy(drainCtx) // finish post-copy: the host may be powered off next
-	report.MovedStates = d.waitForMigratedGuests(ctx, report.Moved)
-	if withReplicas {
-		report.Replicas = new(d.awaitReplicas(drainCtx))
-	}
-	report.Warnings = d.placementWarnings(report.Moved)
-	for _, stay := range report.Stay {
-		d.Journal.Record(events.Warning, "guest-stays", stay.VM,
-			fmt.Sprintf("%s stays on this node, although the node is in maintenance: %s", stay.VM, stay.Reason))
-	}
-	return report, nil
+	d.Guests.WaitForPostCopy(ctx)
 }
 
 // setMaintenance persists the maintenance flag. While the flag is set no guest is admitted. A guest
@@ -228,20 +262,23 @@ const reprotectTimeout = 30 * time.Second
 // drainResult is the outcome of a drain for one guest. err is nil if the guest was migrated.
 type drainResult struct {
 	guest *guest.Guest
+	epoch uint64 // in which this node owned it
 	err   error
 }
 
-// evacuateAll moves this node's guests to other nodes. Guests that are already fully replicated go
-// first, one at a time. If no node accepts guests, the caller passes the reason in refusal;
-// evacuateAll then moves nothing and returns that error for each guest.
-func (d *Drainer) evacuateAll(ctx context.Context, refusal error) (all []*drainResult) {
-	for _, g := range d.Guests.List() {
-		if g.IsOwner() {
-			all = append(all, &drainResult{g, refusal})
-		}
-	}
+// evacuateAll moves guests to other nodes, and fills in their results. Guests that are already fully replicated go
+// first, one at a time. If no node accepts guests, the caller passes the reason in refusal, which is then every guest's result.
+func (d *Drainer) evacuateAll(ctx context.Context, all []*drainResult, refusal error) {
 	if refusal != nil {
-		return all
+		for _, result := range all {
+			result.err = refusal
+		}
+		return
+	}
+	evacuate := func(result *drainResult) {
+		if result.err = d.evacuateGuest(ctx, result.guest); result.err != nil && ctx.Err() != nil {
+			result.err = context.Cause(ctx) // not the error of whichever step was cut short
+		}
 	}
 	d.drain.addGuests(len(all))
 	var copies []*drainResult
@@ -250,15 +287,14 @@ func (d *Drainer) evacuateAll(ctx context.Context, refusal error) (all []*drainR
 			copies = append(copies, result)
 			continue
 		}
-		result.err = d.evacuateGuest(ctx, result.guest)
+		evacuate(result)
 	}
 	var group errgroup.Group
 	group.SetLimit(maxConcurrentCopies)
 	for _, result := range copies {
-		group.Go(func() error { result.err = d.evacuateGuest(ctx, result.guest); return nil })
+		group.Go(func() error { evacuate(result); return nil })
 	}
 	_ = group.Wait() // the errors are in the results
-	return all
 }
 
 // isReplicated reports whether the guest is protected and its replica's node can resume it

@@ -38,7 +38,9 @@ func (s *Service) TakeSnapshot(ctx context.Context, guestName string, options ap
 	}
 	defer op.End()
 	snap, warnings, err := s.take(ctx, g, options, "", progress)
-	if err != nil {
+	if err != nil && g.IsRemoved() { // whichever step has failed, that is why
+		return api.SnapshotProgress{}, api.Errorf(api.NotFound, "take a snapshot of %s: it has been removed", g.Name())
+	} else if err != nil {
 		return api.SnapshotProgress{}, snapshotError("take a snapshot of "+g.Name(), err)
 	}
 	list, err := s.list(ctx)
