@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -155,13 +156,11 @@ func (p *Peers) follow(ctx context.Context, node, addr string) error {
 	return err
 }
 
-// SearchLostNodes looks for the unreachable members of a grown cluster until ctx is done: where another node reaches them, and at
-// their known addresses, in case it is this node that has moved.
+// SearchLostNodes looks for the unreachable members until ctx is done.
 func (p *Peers) SearchLostNodes(ctx context.Context) {
-	p.Members.AwaitRoster(ctx)
 	task.Every(ctx, searchInterval, func() {
 		reachable, hints := p.Reachable(), directoryMessage{}
-		if !p.Members.IsGrown() || !p.Members.IsTrusted() || len(reachable) == len(p.Names()) {
+		if !p.Members.IsTrusted() || len(reachable) == len(p.Names()) {
 			return
 		}
 		if len(reachable) > 0 {
@@ -170,14 +169,42 @@ func (p *Peers) SearchLostNodes(ctx context.Context) {
 		var searches sync.WaitGroup
 		defer searches.Wait()
 		for _, node := range slices.DeleteFunc(p.Names(), p.IsReachable) {
-			searches.Go(func() {
-				known := p.Members.AddrOf(node)
-				if p.SyncWith(ctx, node) != nil && hints.Addrs[node] != "" && hints.Addrs[node] != known {
-					_ = p.follow(ctx, node, hints.Addrs[node]) // repeated in the next round
-				}
-			})
+			searches.Go(func() { p.search(ctx, node, hints.Addrs[node]) })
 		}
 	})
+}
+
+// search looks for a node at its known address, in case it is this node that has moved, and at hint, where another node
+// reaches it. If another host has its address, the hosts may have exchanged theirs.
+func (p *Peers) search(ctx context.Context, node, hint string) {
+	known := p.Members.AddrOf(node)
+	if p.Members.IsGrown() && p.SyncWith(ctx, node) == nil || hint != "" && hint != known && p.follow(ctx, node, hint) == nil {
+		return
+	}
+	if !errors.Is(p.Members.ProbeAt(ctx, node, known), transport.ErrUntrusted) {
+		return
+	}
+	record, _ := p.Members.MembershipAndTLSIdentity()
+	addrs := []string{record.ReachedAt}
+	for _, other := range p.Names() {
+		addrs = append(addrs, p.Members.AddrOf(other))
+	}
+	for _, addr := range addrs {
+		if addr != "" && addr != known && p.follow(ctx, node, addr) == nil {
+			return
+		}
+	}
+}
+
+// setReachedAt stores the local address of a connection from another node. That of a node with several paths would keep changing.
+func (m *Members) setReachedAt(local net.Addr) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	record := m.record
+	if record.ReachedAt = local.String(); record.ReachedAt == m.record.ReachedAt || len(m.paths) > 1 || m.identity == nil {
+		return nil
+	}
+	return m.save(record)
 }
 
 // witnessAddr is what this agent has found out about the addresses of a witness. A node that has missed a move of the witness

@@ -20,6 +20,8 @@ type MembershipRecord struct {
 	Joins uint64 `msgpack:"joins,omitempty"`
 	// Roster is nil unless the cluster has ever grown beyond a pair. While it is active, it decides who is in Members.
 	Roster *records.Roster `msgpack:"roster,omitempty"`
+	// ReachedAt is the address at which another node last reached this one. A DHCP server may give it to that node next.
+	ReachedAt string `msgpack:"reached_at,omitempty"`
 }
 
 // Member is a node of the cluster and its addresses.

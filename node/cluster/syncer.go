@@ -222,6 +222,9 @@ func (x *RecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, hello wire.
 			return nil, err
 		}
 		x.updatePeerAddr(theirs, conn)
+		if err := x.members.setReachedAt(conn.LocalAddr()); err != nil {
+			x.log.Warn("cannot store the address of this node", "error", err)
+		}
 		return x.messageFor(hello.Node, theirs.Brief)
 	})
 	if err == nil {
