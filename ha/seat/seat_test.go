@@ -3,6 +3,7 @@ package seat
 import (
 	"flag"
 	"fmt"
+	"strings"
 	"testing"
 
 	"vmctl/ha"
@@ -23,7 +24,8 @@ func checkSchedules(t *testing.T, newWorld worldMaker, first, count uint64) (tot
 			w.trace = t.Logf
 		}
 		if violation := w.play(seed); violation != "" {
-			t.Errorf("%s at tick %d; replay it with -run '%s$' -seat.schedules 1 -seat.seed %d", violation, w.ticks, t.Name(), seed)
+			short := strings.Replace(t.Name(), "Many", "", 1) // the long tests ignore the flags
+			t.Errorf("%s at tick %d; replay it with -run '%s$' -seat.schedules 1 -seat.seed %d", violation, w.ticks, short, seed)
 		}
 		for name, n := range w.counts {
 			total[name] += n

@@ -67,6 +67,15 @@ func TestOwnerDiesAtEveryStepOfAMove(t *testing.T) {
 	}
 }
 
+// A standby ignores the switchover of a seat that it has never heard of, and the guest would have no owner.
+func TestSwitchoverRightAfterASuccession(t *testing.T) {
+	for _, seed := range []uint64{1136, 1963, 1987, 1991, 2849} {
+		if violation := newCedingWorld(seed, 2, "").play(seed); violation != "" {
+			t.Errorf("schedule %d: %s", seed, violation)
+		}
+	}
+}
+
 func TestEveryFaultDuringASuccession(t *testing.T) {
 	t.Log(explore(t, newCedingWorld, nil, faultsDuringChange(), 1), "runs")
 }
