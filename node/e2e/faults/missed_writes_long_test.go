@@ -182,9 +182,8 @@ func TestCopiesStayEqual(t *testing.T) {
 			replica := u.imagePath(s.B)
 			u.mustRun(s.A, "vm", "set", u.guest, "--protection", "none")
 			u.await(func() string {
-				before := u.hashFile(replica)
-				if u.awaitWrites(s.A); u.hashFile(replica) != before {
-					return "the writes are still mirrored"
+				if _, err := os.Stat(replica); !os.IsNotExist(err) {
+					return "the replica has not been deleted"
 				}
 				return ""
 			})
