@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"vmctl/ha"
 	"vmctl/ha/forecast"
@@ -126,11 +127,8 @@ func guestFacts(c *api.Cluster, v api.VM, spec specs.Spec, partner string) forec
 		g.Promotion = &forecast.Promotion{Host: cmp.Or(v.Promote.Node, v.Node), CutOff: v.Promote.CutOff}
 	}
 	r := v.Redundancy
-	if r == nil { // an older owner is in a pair, so this node is the partner, and reaches the same witness
-		r = &api.Redundancy{Partner: partner, PartnerReachable: true, TiebreakerInForce: true}
-		if c.Witness != nil {
-			r.ThirdVote, r.ThirdVoteReachable = c.Witness.Name, c.Witness.Reachable
-		}
+	if r == nil {
+		r = assumeRedundancy(c, v, partner)
 		if !g.OwnerSilent {
 			g.OlderHost = v.Owner
 		}
@@ -149,6 +147,19 @@ func guestFacts(c *api.Cluster, v api.VM, spec specs.Spec, partner string) forec
 		g.Down += fmt.Sprintf(". If that host is off, `vmctl migrate %s` moves the stopped guest to its replica on %s", v.Name, partner.Name)
 	}
 	return g
+}
+
+// assumeRedundancy stands in for the facts that an owner with an older release does not report.
+func assumeRedundancy(c *api.Cluster, v api.VM, partner string) *api.Redundancy {
+	r := &api.Redundancy{Partner: partner, PartnerReachable: true, TiebreakerInForce: true}
+	switch {
+	case c.Grown && v.Replica != nil:
+		r.ThirdVote, r.TiebreakerInForce = v.Replica.ThirdVote, v.Replica.NoThirdVote == ""
+		r.ThirdVoteReachable = !strings.HasSuffix(v.Replica.NoThirdVote, "does not answer")
+	case c.Witness != nil: // this node is the partner, and reaches the same witness
+		r.ThirdVote, r.ThirdVoteReachable = c.Witness.Name, c.Witness.Reachable
+	}
+	return r
 }
 
 // describeReplica sets the level that a guest's replica supports, and why that may be too little.
