@@ -102,8 +102,9 @@ func (r placementRequest) afterSeed(node string) placementRequest {
 }
 
 // moveReplica seeds a node and makes it the guest's partner. The guest's replication, or the stoppedWatcher, completes the replica.
-func (t *grown) moveReplica(ctx context.Context, g *guest.Guest, node, cause string) error {
-	yielding, move, err := g.AdmitAtOnce(ctx, moveAttempt, operation.Record{Kind: operation.MoveReplica, Destination: node}, operation.MoveReplica.Uses())
+// The context seeding covers only the copy. The replica is not synced during the change of pair, so the move seems obsolete then.
+func (t *grown) moveReplica(ctx, seeding context.Context, g *guest.Guest, node, cause string) error {
+	yielding, move, err := g.AdmitAtOnce(seeding, moveAttempt, operation.Record{Kind: operation.MoveReplica, Destination: node}, operation.MoveReplica.Uses())
 	if err != nil {
 		return err
 	}

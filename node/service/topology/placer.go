@@ -284,8 +284,8 @@ type replicaMove struct {
 	name     string // of the guest
 	from, to string
 	began    time.Time
-	cancel   context.CancelFunc
-	result   chan error // capacity 1
+	cancel   context.CancelFunc // ends the seed, but not the change of pair
+	result   chan error         // capacity 1
 }
 
 // isObsolete reports whether a seed has lost its reason, given the results of reasonToMove. A silent
@@ -329,12 +329,12 @@ func (p *placer) startMove(ctx context.Context, g *guest.Guest, only, cause stri
 			choice.Host = node
 		}
 	}
-	ctx, cancel := context.WithCancel(ctx)
+	seeding, cancel := context.WithCancel(ctx)
 	move := &replicaMove{name: g.Name(), from: g.State().Partner(), to: choice.Host, began: time.Now(), cancel: cancel, result: make(chan error, 1)}
 	p.moves[g.ID] = move
 	go func() {
 		defer cancel()
-		move.result <- p.grown.moveReplica(ctx, g, move.to, cause)
+		move.result <- p.grown.moveReplica(ctx, seeding, g, move.to, cause)
 	}()
 	return nil
 }
