@@ -89,6 +89,25 @@ func (s *Primary) ChangeStoppedDisks(ctx context.Context, newSpec specs.Spec) er
 	return s.guest.OutdatePeerReplica(ctx, s.host.Runner.Core)
 }
 
+// TrimStoppedReplica follows an interrupted ChangeStoppedDisks, which may have left the replica a disk that the spec lacks. A
+// later disk of that name would inherit its content. The caller must hold the guest's step lock.
+func (s *Primary) TrimStoppedReplica(ctx context.Context) error {
+	now := s.guest.State()
+	if !now.IsStoppedAndIdle() || !s.mayKeepInSync(ctx) { // the next link gives the replica its disks
+		return nil
+	}
+	s.awaitFirstContact(ctx)
+	if spec := now.Record().Spec; s.mayKeepStoppedInSync(ctx) {
+		if sizes, err := s.imageSizes(ctx, spec.LocalDisks()); err == nil && s.setReplicaDisks(ctx, sizes, spec, "") == nil {
+			return nil
+		}
+	}
+	if s.CheckImagesReadable(ctx) != nil { // the replica may be the only usable copy
+		return nil
+	}
+	return s.guest.OutdatePeerReplica(ctx, s.host.Runner.Core)
+}
+
 func (s *Primary) changeStoppedDisksInSync(ctx context.Context, newSpec specs.Spec) error {
 	oldSpec := s.guest.Spec()
 	removed := addedDisks(newSpec, oldSpec)

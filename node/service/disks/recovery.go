@@ -23,7 +23,10 @@ func recoverAdditionOrRemoval(ctx context.Context, g *guest.Guest, op operation.
 	if guest.HasDisk(g.Spec(), op.Disk) {
 		return op.Kind == operation.AddDisk, nil
 	}
-	return op.Kind == operation.RemoveDisk, g.DisposeOfDisk(ctx, op)
+	if err := g.DisposeOfDisk(ctx, op); err != nil {
+		return false, err
+	}
+	return op.Kind == operation.RemoveDisk, g.Primary.TrimStoppedReplica(ctx)
 }
 
 // recoverGrowth completes a growth that the disk's file or the spec shows. A disk cannot shrink, so the first of the two

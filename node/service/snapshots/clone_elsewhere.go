@@ -76,8 +76,25 @@ func (c *Cloner) undoDelivery(ctx context.Context, g *guest.Guest, op operation.
 	case c.isUnused(g, op) && c.remover.Remove(ctx, g.ID, true) == nil:
 		return api.Errorf(refusal.Code, "create %s on node %s: %s", op.Name, op.Destination, refusal.Message).WithHint("The clone has been removed.")
 	}
-	return api.Errorf(refusal.Code, "%s was cloned on node %s, but cannot move to node %s: %s", op.Name, c.Node, op.Destination, refusal.Message).
+	made := "cloned"
+	if c.startIfTakenBack(ctx, g, op) {
+		made = "cloned and started"
+	}
+	return api.Errorf(refusal.Code, "%s was %s on node %s, but cannot move to node %s: %s", op.Name, made, c.Node, op.Destination, refusal.Message).
 		WithHint("`vmctl migrate %s --to %s` tries again, and `vmctl vm rm %[1]s` removes the clone.", op.Name, op.Destination)
+}
+
+// startIfTakenBack starts a clone whose destination has failed after the commit point, as a failover would a moment later. It
+// reports whether it has done so.
+func (c *Cloner) startIfTakenBack(ctx context.Context, g *guest.Guest, op operation.Record) bool {
+	if !op.Starts || op.Resume != nil || !g.IsOwner() || g.State().Epoch() == 1 || g.ShouldRun() {
+		return false
+	}
+	_, err := c.power.Act(ctx, g.ID, api.Start, api.LifecycleOptions{Force: op.Force})
+	if err != nil {
+		g.Log.Warn("cannot start the clone that its destination has lost", "error", err)
+	}
+	return err == nil
 }
 
 // isUnused reports whether a clone has nothing but what was copied. Its operation has kept all other commands away, but
@@ -98,6 +115,7 @@ func (c *Cloner) recoverDelivery(ctx context.Context, g *guest.Guest, op operati
 		return false, c.remover.Remove(ctx, g.ID, true)
 	default:
 		if _, err = c.migrate(ctx, g, op, func(api.Migration) {}); err != nil {
+			c.startIfTakenBack(ctx, g, op)
 			err = fmt.Errorf("it stays on node %s instead of node %s: %w", c.Node, op.Destination, err)
 		}
 	}
