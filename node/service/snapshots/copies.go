@@ -159,32 +159,41 @@ func (s *Stores) setCopyRecord(id string, c *records.PeerSnapshotCopyStatus) err
 
 // remove deletes a snapshot from all nodes. The copy of an unreachable node is deleted later.
 func (s *Stores) remove(ctx context.Context, snap storedSnapshot) error {
-	hasCopies, reachable := false, s.remotes.reachable()
-	for _, node := range s.Peers.Names() {
-		copies, _, err := s.copyRecords(node)
-		if err != nil {
-			return err
-		}
-		mayHaveIt := !slices.Contains(reachable, node) && (snap.Node != s.Node || len(snap.nodes) > 1)
-		if !copies[snap.ID].Created && !snap.isOn(node) && !mayHaveIt && snap.Node != node {
-			continue
-		}
-		hasCopies = true // record the removal first, or syncCopies would copy the snapshot again
-		if err := s.setCopyRecord(s.copyKey(snap.ID, node), &records.PeerSnapshotCopyStatus{Remove: true}); err != nil {
-			return err
-		}
-	}
-	if snap.isOn(s.Node) {
-		if err := snap.store.Remove(ctx, snap.Key); err != nil {
-			return err
-		}
-	}
-	s.needsPrune.Store(true)
-	if !hasCopies {
-		return nil
+	hasCopies, err := s.removeHere(ctx, snap)
+	if err != nil || !hasCopies {
+		return err
 	}
 	if err := s.syncCopies(ctx); err != nil {
 		s.Log.Info("a removed snapshot stays on another node for now", "snapshot", snap.Name, "reason", err)
 	}
 	return nil
+}
+
+// removeHere deletes this node's snapshot, and records which other nodes must delete theirs.
+func (s *Stores) removeHere(ctx context.Context, snap storedSnapshot) (hasCopies bool, _ error) {
+	mayBeCopying, reachable := !s.syncMu.TryLock(), s.remotes.reachable()
+	if !mayBeCopying {
+		defer s.syncMu.Unlock()
+	}
+	for _, node := range s.Peers.Names() {
+		copies, _, err := s.copyRecords(node)
+		if err != nil {
+			return false, err
+		}
+		mayHaveIt := mayBeCopying && snap.isOn(s.Node) || !slices.Contains(reachable, node) && (snap.Node != s.Node || len(snap.nodes) > 1)
+		if !copies[snap.ID].Created && !snap.isOn(node) && !mayHaveIt && snap.Node != node {
+			continue
+		}
+		hasCopies = true // record the removal first, or syncCopies would copy the snapshot again
+		if err := s.setCopyRecord(s.copyKey(snap.ID, node), &records.PeerSnapshotCopyStatus{Remove: true}); err != nil {
+			return false, err
+		}
+	}
+	if snap.isOn(s.Node) {
+		if err := snap.store.Remove(ctx, snap.Key); err != nil {
+			return false, err
+		}
+	}
+	s.needsPrune.Store(true)
+	return hasCopies, nil
 }

@@ -103,3 +103,24 @@ func TestPeerSyncWithDamagedRecord(t *testing.T) {
 		t.Errorf("the other node still has %s", left[0].Name)
 	}
 }
+
+// TestRemovalDuringTheCopy removes a snapshot whose copy on the partner is about to be committed.
+func TestRemovalDuringTheCopy(t *testing.T) {
+	h, partner := snapshotstest.NewPairedHost(t), snapshotstest.NewHost(t)
+	h.AddGuest("web")
+	snap, s := h.Snapshot("web", "one", []byte("data")), newService(h)
+	store, err := partner.Local.Open(t.Context())
+	h.Must(err)
+	s.remotes = localRemotes{"b": store}
+
+	s.syncMu.Lock()
+	h.Must(s.RemoveSnapshot(t.Context(), "web", "one"))
+	partner.Snapshot("web", "one", []byte("data"))
+	h.Must(s.markCopied(snap.ID))
+	s.syncMu.Unlock()
+
+	h.Must(s.syncCopies(t.Context()))
+	if left, _ := store.List(t.Context()); len(left) != 0 {
+		t.Errorf("the removed snapshot %s has come back", left[0].Name)
+	}
+}
