@@ -98,6 +98,8 @@ func (g *processGuard) end(signal os.Signal, reason guard.ExitReason) error {
 	return nil
 }
 
+func (*processGuard) Status(context.Context) (guard.Status, error) { return guard.Status{}, nil }
+
 func (g *processGuard) QEMUPID() int { return g.cmd.Process.Pid }
 
 func (g *processGuard) KillQEMUDirectly() error { return g.cmd.Process.Kill() }
