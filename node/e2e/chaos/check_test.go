@@ -37,7 +37,11 @@ func (c *chaos) heal() {
 func (c *chaos) check() {
 	ctx := c.t.Context()
 	healed := time.Now()
-	err := lab.Eventually(ctx, recoveryTimeout, func() error { return c.checkHealthy(ctx, healed) })
+	isHealthy := func() error { return c.checkHealthy(ctx, healed) }
+	err := lab.Eventually(ctx, recoveryTimeout, isHealthy)
+	if err != nil && strings.Contains(err.Error(), "has had its uplink again") { // a host attracts no guest for a minute after that
+		err = lab.Eventually(ctx, recoveryTimeout/2, isHealthy)
+	}
 	if err != nil {
 		c.violationf("not well %v after the last fault: %v", recoveryTimeout, err)
 	} else {
