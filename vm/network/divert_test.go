@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"net"
 	"os"
 	"slices"
 	"testing"
@@ -89,14 +90,15 @@ func (b *divertBench) write(to *os.File, frame []byte) []byte {
 	return frame
 }
 
-// next returns the next frame with the guest's source address.
+// next returns the next frame with the guest's source address, whose last byte may be spoofed.
 func (b *divertBench) next(from *os.File) []byte {
 	b.Helper()
+	guest, _ := net.ParseMAC(testMAC)
 	b.must(from.SetReadDeadline(time.Now().Add(5 * time.Second)))
 	for frame := make([]byte, 1<<17); ; {
 		n, err := from.Read(frame)
 		b.must(err)
-		if from != b.neighbour || frame[DivertVnetHeaderSize+atSource] == 0x52 {
+		if from != b.neighbour || bytes.HasPrefix(frame[DivertVnetHeaderSize+atSource:], guest[:5]) {
 			clear(frame[DivertVnetHeaderSize-2 : DivertVnetHeaderSize]) // num_buffers has no meaning here
 			return frame[:n]
 		}
@@ -197,6 +199,9 @@ func TestDiversionKeepsFrames(t *testing.T) {
 	if err := unix.Sendto(host, b.frame()[DivertVnetHeaderSize:], 0, to); !errors.Is(err, unix.ENOBUFS) {
 		b.must(err)
 	}
+	// The bridge sends frames of its own at any time, from a random address.
+	stray := guestFrame("52:e7:f1:8c:2b:78", unix.ETH_P_802_EX1, map[int][]byte{0: bytes.Repeat([]byte{0xff}, 6)})
+	b.must(unix.Sendto(host, stray, 0, &unix.SockaddrLinklayer{Ifindex: mustLink(t, "br0").Attrs().Index}))
 
 	const payload = 60_000
 	large := slices.Concat(b.frame()[:DivertVnetHeaderSize+atType], []byte{8, 0},
