@@ -130,6 +130,10 @@ func (a *Alarms) clearResolved(status ha.LeaseCoreStatus, name func(ha.GuestID) 
 func (a *Alarms) RaiseOrClear(kind, guest string, raise bool, text string, advice ...string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	a.setLocked(kind, guest, raise, text, advice...)
+}
+
+func (a *Alarms) setLocked(kind, guest string, raise bool, text string, advice ...string) {
 	if raise { // redact only when raising: it is costly, and callers clear alarms for every guest each second
 		text = redact.Text(replaceUUIDs(guest, text))
 	}
@@ -183,10 +187,17 @@ func (a *Alarms) ClearGuestAlarms(guest string) {
 
 // RenameGuest raises a guest's active alarms under its new name, and clears them under the old one.
 func (a *Alarms) RenameGuest(oldName, newName string) {
-	for _, alarm := range a.List() {
-		if alarm.VM == oldName {
-			a.RaiseOrClear(alarm.Kind, oldName, false, "")
-			a.RaiseOrClear(alarm.Kind, newName, true, strings.TrimSpace(strings.Replace(" "+alarm.Text+" ", " "+oldName+" ", " "+newName+" ", 1)))
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for key, alarm := range a.raised {
+		if alarm.VM != oldName {
+			continue
+		}
+		isInherited := a.inherited[key]
+		a.clearLocked(key)
+		a.setLocked(alarm.Kind, newName, true, strings.TrimSpace(strings.Replace(" "+alarm.Text+" ", " "+oldName+" ", " "+newName+" ", 1)))
+		if isInherited {
+			a.inherited[[2]string{alarm.Kind, newName}] = true
 		}
 	}
 }

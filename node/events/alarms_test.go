@@ -99,3 +99,22 @@ func TestResolvedAlarmsClearImmediately(t *testing.T) {
 			[]string{"witness-lostoff", "web/not-taken-overoff", "web/unprotectedoff", "web/lease-expiredoff", "db/not-taken-overoff"})
 	})
 }
+
+// A rename does not confirm an inherited alarm, which nobody would clear afterwards.
+func TestInheritedAlarmEndsDespiteARename(t *testing.T) {
+	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
+	defer db.Close()
+	before := eventstest.NewFixture(t, db)
+	before.Alarms.RaiseOrClear("stale", "web", true, "web is late")
+	before.Journal.Flush()
+	next := eventstest.NewFixture(t, db)
+	next.Alarms.RaiseOrClear("current", "web", true, "web is late")
+	next.Alarms.RenameGuest("web", "shop")
+	synctest.Test(t, func(t *testing.T) {
+		emptyStatus := func(context.Context) (ha.LeaseCoreStatus, error) { return ha.LeaseCoreStatus{}, nil }
+		next.Alarms.ClearStaleAfterAgentRestart(t.Context(), emptyStatus, nil)
+	})
+	if active := next.ActiveAlarmKinds(); !slices.Equal(active, []string{"shop/current"}) || next.Alarms.List()[0].Text != "shop is late" {
+		t.Errorf("the active alarms are %+v", next.Alarms.List())
+	}
+}
