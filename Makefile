@@ -259,7 +259,9 @@ chaos: guest
 # Every operation is interrupted at every durable write and message, which takes hours. A second run continues the first.
 # SWEEP="-sweep.operations ^2/migrate -sweep.for 10m" runs less; sweep.2of8 is the second of eight shares.
 SWEEP ?=
-SWEEPTEST = $(GOTEST) -tags long -v -timeout 0 ./node/e2e/sweep $(SWEEP)
+# Dozens of agents share the processors, so none keeps a second thread spinning.
+SWEEPER := $(GOTEST) -tags long -v -timeout 0 -exec 'env GOMAXPROCS=1 GOGC=300' ./node/e2e/sweep
+SWEEPTEST = $(SWEEPER) $(SWEEP)
 SWEEP_PARTS := sweep-planted sweep-sample sweep-random-sample
 .PHONY: sweep sweep-replay sweep-random $(SWEEP_PARTS)
 sweep: deps
@@ -269,7 +271,7 @@ sweep.%: deps
 sweep-replay: deps
 	$(SWEEPTEST) -run 'TestReplay$$' -sweep.replay '$(CASE)'
 sweep-random: deps
-	$(GOTEST) -tags long -v -timeout 0 ./node/e2e/sweep -random.seeds 200 $(SWEEP) -run 'TestRandomOperations$$'
+	$(SWEEPER) -random.seeds 200 $(SWEEP) -run 'TestRandomOperations$$'
 sweep-planted: deps
 	$(SWEEPTEST) -run 'TestPlantedFaults$$|TestVCPUDump$$|TestFormerFailures$$' -parallel 3
 sweep-sample: deps

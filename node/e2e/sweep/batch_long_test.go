@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -18,7 +19,7 @@ import (
 )
 
 var (
-	labs      = flag.Int("sweep.labs", 4, "how many labs run at once")
+	labs      = flag.Int("sweep.labs", runtime.NumCPU(), "how many labs run at once")
 	share     = flag.String("sweep.share", "1of1", "run only this share of the cases or seeds, such as 2of8")
 	timeLimit = flag.Duration("sweep.for", 0, "begin nothing new after this time; a later run continues")
 	continued = flag.String("sweep.journal", "", "keep the journal under this name, also if the code changes; what has failed runs again")
