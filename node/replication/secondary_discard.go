@@ -69,6 +69,9 @@ func (s *Secondary) discardUnneededCopy() {
 		if err = errors.Join(err, s.rescueBeforeRemoval(nil), s.guest.Ledger().Invalidate("")); err == nil {
 			err = errors.Join(s.RemoveReplica(), s.removeRelocated(now.LocalState()), os.RemoveAll(s.guest.Layout.DisksDir()))
 		}
+		if err == nil && !disk.IsMissing(s.guest.Layout.State) { // files that a power cut brings back would belong to nobody
+			err = disk.SyncDirectory(s.guest.Layout.State)
+		}
 		if err == nil {
 			err = s.forgetReplica()
 		}

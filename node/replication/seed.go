@@ -273,6 +273,7 @@ func (s *Secondary) prepareSeed(ctx context.Context, from ha.NodeID, request rec
 	case s.unmountedDisk() != "":
 		return nil, refuse(model.Conflict, "%s", s.unmountedDisk())
 	}
+	s.guest.Log.Info("the owner opens a seed", "seed", s.guest.NodeName(), "guest", s.guest.ID)
 	return s.reconcile(ctx, request)
 }
 

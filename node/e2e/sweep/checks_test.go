@@ -179,20 +179,12 @@ func (s *site) awaitWrites(ctx context.Context, since time.Time, count int, ids 
 // check makes all final checks. The site must recover by itself, with facts that expect accepts. check then removes
 // the guests, which must leave nothing behind.
 func (s *site) check(ctx context.Context, expect func(facts) error) error {
-	v, err := s.settle(ctx, expect)
-	if err != nil {
+	if _, err := s.settle(ctx, expect); err != nil {
 		return err
 	}
 	s.note("settled")
-	if err := s.await(ctx, func() (err error) {
-		if v, err = s.observe(ctx); err != nil {
-			return err
-		}
-		if err := expect(v.facts); err != nil {
-			return err
-		}
-		return cmp.Or(s.checkDiverged(v), s.checkFiles(v), s.checkContent(v), s.compareStoppedReplicas(ctx, v))
-	}); err != nil {
+	v, err := s.awaitTidy(ctx, expect)
+	if err != nil {
 		return err
 	}
 	if v, err = s.runEverything(ctx, v); err != nil {
@@ -208,6 +200,20 @@ func (s *site) check(ctx context.Context, expect func(facts) error) error {
 	}
 	s.note("checked")
 	return s.empty(ctx, v)
+}
+
+// awaitTidy waits until a settled site has the right files.
+func (s *site) awaitTidy(ctx context.Context, expect func(facts) error) (v view, _ error) {
+	err := s.await(ctx, func() (err error) {
+		if v, err = s.observe(ctx); err != nil {
+			return err
+		}
+		if err := expect(v.facts); err != nil {
+			return err
+		}
+		return cmp.Or(s.checkDiverged(v), s.checkFiles(v), s.checkContent(v), s.compareStoppedReplicas(ctx, v))
+	})
+	return v, err
 }
 
 // runEverything ends maintenance and starts the stopped guests, because only a running guest shows what its disk has.
@@ -360,12 +366,16 @@ func (s *site) checkFiles(v view) error {
 		}
 		for _, h := range s.Nodes() {
 			images := s.imagesOf(h, guest.UUID)
-			if len(images) == 0 || slices.ContainsFunc(guest.Kept, func(d api.DivergedDisks) bool { return d.Node == h.Name && !d.Blocks }) {
+			isInPair := h.Name == guest.Owner || h.Name == partner
+			// A former replica stays as the base of diverged blocks that hold the only copy of some writes.
+			isDiverged := func(d api.DivergedDisks) bool {
+				return d.Node == h.Name && (!d.Blocks || !isInPair && !d.ReplicaComplete)
+			}
+			if len(images) == 0 || slices.ContainsFunc(guest.Kept, isDiverged) {
 				continue
 			}
 			// Only a replica that is in use learns of the removal of a disk.
 			isCurrent := h.Name == guest.Owner || h.Name == currentReplica(guest)
-			isInPair := h.Name == guest.Owner || h.Name == partner
 			if isInPair && isCurrent && len(images) > len(guest.Disks) || !isInPair && !s.hasSeed(h, guest) {
 				return fmt.Errorf("%s has a leftover file of %s among %q", h.Name, guest.Name, images)
 			}
@@ -377,7 +387,7 @@ func (s *site) checkFiles(v view) error {
 // hasSeed reports whether a host's copy of a guest is a seed that never became the replica. It stays for ten minutes, so that
 // the move can be repeated cheaply.
 func (s *site) hasSeed(h *lab.Host, guest api.VM) bool {
-	seeded := `"replication link attached".* seed=` + h.Name + ` guest=` + guest.UUID
+	seeded := `"the owner opens a seed".* seed=` + h.Name + ` guest=` + guest.UUID
 	assigned := `the replica of ` + guestID(guest.Name) + `\S* moves from node \S+ to node ` + h.Name
 	lines := s.logLines(seeded + `|` + assigned)
 	return len(lines) > 0 && strings.HasSuffix(slices.Max(lines), guest.UUID)

@@ -17,17 +17,18 @@ import (
 	"vmctl/vm/wait"
 )
 
-// In the sweep, the guest runs on the source, which also gets the request. Its replica is on b.
+// In the sweep, the guest runs on the source, which also gets the request.
 const (
-	sweptGuest = "web"
-	source     = "a"
+	sweptGuest   = "web"
+	source       = "a"
+	firstPartner = "b"
 )
 
 func (op operation) destination() string {
 	if op.toThird {
 		return "c"
 	}
-	return "b"
+	return firstPartner
 }
 
 // crash is one case of the sweep. Without a point, it is the run that counts the points.
@@ -73,7 +74,7 @@ func (s *site) stage(ctx context.Context, op operation) (_ *call, before, change
 	}
 	level, partner := cmp.Or(op.level, specs.ProtectRestart), ""
 	if !s.isPair() {
-		partner = "b"
+		partner = firstPartner
 	}
 	var v view
 	runs := true
@@ -158,12 +159,14 @@ func (s *site) run(ctx context.Context, c crash) ([]point, error) {
 		if err = r.err; err == nil && c.point != replied {
 			_, err = s.settle(untilPoint, expect)
 		}
-		if err == nil && c.point != replied && c.point != "" {
+		if err == nil && c.point == tidied {
+			_, err = s.awaitTidy(ctx, expect)
+		} else if err == nil && c.point != replied && c.point != "" {
 			wait.Sleep(untilPoint, pointTimeout)
 		}
 	}
-	isReached := recorder.disarm() || c.point == replied && err == nil
-	points := append(recorder.points(), replied)
+	isReached := recorder.disarm() || (c.point == replied || c.point == tidied) && err == nil
+	points := append(recorder.points(), replied, tidied)
 	s.note("points:\n\t%s", strings.ReplaceAll(strings.Trim(fmt.Sprint(points), "[]"), " ", "\n\t"))
 	if isReached {
 		states := []facts{before.with(changes)}

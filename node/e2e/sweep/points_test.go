@@ -30,6 +30,9 @@ type point string
 // replied is the moment at which the client learns that its request has succeeded.
 const replied point = "replied"
 
+// tidied is the moment at which the site is at rest and has no leftover file. A power cut then must bring none back.
+const tidied point = "tidied"
+
 func (p point) parts() (host, program string, kind stepKind) {
 	if fields := strings.Split(string(p), ":"); len(fields) > 2 {
 		return fields[0], fields[1], stepKind(fields[2])
@@ -58,6 +61,9 @@ func (f fault) parts() (kind string, victims []string) {
 //   - A message stores nothing. It matters to the survivor, and thus if the victim stays dead or keeps its guests.
 //   - The survivor cannot see a sync. The victim stays dead only before its messages and commits.
 func faultsAt(p point, source, destination string) (faults []fault) {
+	if p == tidied {
+		return []fault{fault(powerCut + "-" + source + firstPartner)}
+	}
 	host, program, kind := p.parts()
 	victims := []string{host}
 	if p == replied {
