@@ -76,3 +76,14 @@ func TestStoppedGuestChangesItsPair(t *testing.T) {
 	c.run(c.B, "vm start till")
 	c.expectOutput(third, "vm logs till", "intact")
 }
+
+// TestAutostartAfterAShutdown checks that a host that shuts down keeps the stopped guests which are to start with it.
+func TestAutostartAfterAShutdown(t *testing.T) {
+	c := newCluster(t, 3)
+	c.run(c.A, "--node a vm create till --memory 32M --protection restart --replica-on b --disk 8M --autostart")
+	c.awaitStoppedReplica(c.B)
+	c.run(c.A, "node shutdown")
+	c.powerCut(c.A)
+	c.must(c.A.PowerOn(t.Context()))
+	c.expectOutput(c.A, "events --vm till", "starts with its host")
+}

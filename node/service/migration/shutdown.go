@@ -113,6 +113,9 @@ func (d *Drainer) handOverStoppedGuests(ctx context.Context) {
 			d.Peers.Info(partner).MissingPrerequisites[g.ID] != "" || d.topology.CheckHostLabels(g.Spec(), partner) != nil {
 			continue
 		}
+		if spec := g.Spec(); spec.Autostart && !spec.Template && spec.Recovery.Home == d.Node { // only its owner starts it with this host
+			continue
+		}
 		if err := d.transferStopped(ctx, g); err != nil {
 			g.Log.Info("the stopped guest stays on this node during its shutdown", "reason", err)
 		}
