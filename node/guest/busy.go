@@ -50,6 +50,9 @@ func (g *Guest) BeginBackgroundResync(ctx context.Context, onSynced func() error
 	return func() error {
 		defer op.End()
 		defer g.EndOfflineMigration()
+		if err := DamagedImage(ctx, g, "copy"); err != nil {
+			return err
+		}
 		if err := g.Primary.ResyncStoppedGuest(ctx, func(mirror.State) {}); err != nil {
 			return cmp.Or(ctx.Err(), err)
 		}

@@ -275,6 +275,9 @@ func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
 		if failure == "" {
 			failure = g.probeDisks(ctx)
 		}
+		if failure == "" {
+			failure = g.ImageDamage(ctx)
+		}
 		if failure != "" {
 			err := g.failOverForDisk(ctx, failure, false)
 			if err == nil {

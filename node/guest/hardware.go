@@ -102,6 +102,10 @@ func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec specs.Spec) (err 
 		return model.Errorf(model.Conflict, "change %s: a disk has failed on this node, so the replica must stay in sync", oldSpec.Name).
 			WithHint("Start the guest first.")
 	case len(oldSpec.Disks) != len(newSpec.Disks):
+		remaining := slices.DeleteFunc(oldSpec.LocalDisks(), func(d specs.Disk) bool { return !HasDisk(newSpec, d.Name) })
+		if err := g.refuseIfDamaged(ctx, "change", remaining); err != nil {
+			return err
+		}
 		err = g.Primary.ChangeStoppedDisks(ctx, newSpec)
 	}
 	if errors.Is(err, vm.ErrUnplugTimeout) {

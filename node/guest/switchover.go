@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -106,7 +107,7 @@ func (g *Guest) withMemoryKept(transfer func() error) error {
 }
 
 // TransferStoppedGuest makes the partner the owner of a stopped guest. It fails if the guest has been
-// started in the meantime.
+// started or edited since its last resync. A guest with a damaged image fails over to its replica.
 func (g *Guest) TransferStoppedGuest(ctx context.Context) error {
 	// Flush the disks before taking the step lock, so that the second flush, in RecordSwitchover, holds
 	// the lock only briefly. The second flush detects any error.
@@ -116,6 +117,12 @@ func (g *Guest) TransferStoppedGuest(ctx context.Context) error {
 	st := g.State()
 	if st.IsRunning() || st.MayBeStarting() || st.ShouldRun() {
 		return errors.New("it is being started")
+	}
+	if damage := g.ImageDamage(ctx); damage != "" {
+		return g.failOverForDisk(ctx, damage, false)
+	}
+	if edited, err := g.Primary.HasEditedImages(ctx); edited || err != nil {
+		return cmp.Or(err, errors.New("an image was modified outside of vmctl, and the replica lacks that change"))
 	}
 	// The guest is stopped, so its disks are final. Record the switchover before the ownership
 	// transfer, because this host may fail as soon as the partner owns the guest.

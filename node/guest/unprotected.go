@@ -4,13 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"time"
 
 	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/state"
-	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
 
@@ -35,7 +33,7 @@ func (g *Guest) ReleaseReplica(ctx context.Context) error {
 		return nil
 	}
 	for _, d := range g.Spec().LocalDisks() {
-		if err := g.checkIntact(ctx, d); err != nil {
+		if err := g.checkIntact(ctx, d, int64(d.Size)); err != nil {
 			return fmt.Errorf("%w: disk %s: %w", ErrDiskNotIntact, d.Name, err)
 		}
 	}
@@ -52,28 +50,4 @@ func (g *Guest) ReleaseReplica(ctx context.Context) error {
 		return err
 	}
 	return g.UpdateOwnedRecord(func(r *records.Guest) { r.NeedsNoReplica = true })
-}
-
-// checkIntact returns an error unless the disk can be read and is not cut short. Unlike for a failover, any error counts.
-func (g *Guest) checkIntact(ctx context.Context, d specs.Disk) error {
-	probeCtx, cancel := context.WithTimeout(ctx, g.diskTimeout())
-	defer cancel()
-	file, least := g.DiskFile(d), int64(1)
-	if disk.IsThinVolume(file.Path) {
-		g.host.Pools.ProblemAt(probeCtx, file.Path) // activates the volume after a reboot
-	}
-	if file.Format == specs.FormatRaw {
-		least = max(least, int64(d.Size))
-	}
-	info, err := disk.WithinDeadline(probeCtx, file.Path, func() (os.FileInfo, error) { return os.Stat(file.Path) })
-	if err != nil {
-		return err
-	}
-	if info.Mode().IsRegular() && !d.IsFirmwareOrTPM() && info.Size() < least {
-		return fmt.Errorf("%s is cut short at %d bytes", file.Path, info.Size())
-	}
-	if err := disk.ProbeImage(probeCtx, file.Path, false); err != nil || file.Format != specs.FormatQcow2 {
-		return err
-	}
-	return disk.QEMUImg{Path: g.host.Host.QEMUImg}.CheckQcow2(ctx, file.Path, int64(d.Size))
 }

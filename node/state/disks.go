@@ -30,6 +30,14 @@ type DiskHealth struct {
 // DiskHealth returns the health of the running guest's disks.
 func (s State) DiskHealth() DiskHealth { return s.diskHealth }
 
+// KnownDamage says what the last check has found wrong with an image of the stopped guest, or is "".
+func (s State) KnownDamage() string { return s.knownDamage }
+
+// SetKnownDamage stores the result of a check of the stopped guest's images.
+func (g *Guest) SetKnownDamage(damage string) {
+	g.updateQuietly(func(s *State) { s.knownDamage = damage })
+}
+
 // SetDiskHealth stores the health of the running guest's disks. It wakes waiters only if the value
 // changes.
 func (g *Guest) SetDiskHealth(health DiskHealth) {

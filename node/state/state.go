@@ -72,6 +72,7 @@ type State struct {
 	phase          ReplicationPhase // replication state of the partner's replica
 	reason         string           // why replication is in that phase
 	diskHealth     DiskHealth
+	knownDamage    string
 	resyncFailure  string              // why resync keeps failing; empty otherwise
 	replicaDiffers bool                // an in-sync replica was found to differ; set until repaired
 	verifying      *model.Verification // the verification in progress, or nil

@@ -114,7 +114,7 @@ func open(opts Options, m mutant) *Ledger {
 
 // reset discards all metadata. The caller holds mu.
 func (l *Ledger) reset(reason string) {
-	l.Generation, l.Proposed, l.LogID, l.Lossy, l.Reason = "", "", "", false, reason
+	l.Generation, l.Proposed, l.LogID, l.Lossy, l.Reason, l.BeforeEdit = "", "", "", false, reason, nil
 	l.disks, l.outOfSync, l.unconfirmed, l.written, l.next, l.snapshots = map[string]*entry{}, ChunksByDisk{}, ChunksByDisk{}, ChunksByDisk{}, nil, nil
 }
 
@@ -212,7 +212,7 @@ func (l *Ledger) SetDiskSizes(sizes map[string]int64) ChunksByDisk {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.checkSeals()
-	l.Edited = false
+	l.Edited, l.BeforeEdit = false, nil
 	for disk, e := range l.disks {
 		if size, ok := sizes[disk]; !ok || size < e.Size {
 			l.forget(disk)

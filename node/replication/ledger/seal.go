@@ -81,7 +81,7 @@ func (l *Ledger) checkSeals() (tampered bool) {
 		case now.File != e.Seal.File || now.File == "":
 			l.Reason = fmt.Sprintf("disk %s is in another file", disk)
 		case l.isModified(e, now):
-			l.Reason = modifiedReason(disk)
+			l.noteEdit(disk)
 		default:
 			continue
 		}
@@ -112,8 +112,37 @@ func (l *Ledger) HasEditedImages(disks []string) (edited bool, _ error) {
 	return edited || l.Edited, nil
 }
 
-func modifiedReason(disk string) string {
-	return fmt.Sprintf("the file of disk %s was modified outside of vmctl", disk)
+// IsImageAt reports whether a path leads to the file that the ledger knows as a disk's image, and not to a copy of it.
+func (l *Ledger) IsImageAt(disk, path string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	e := l.disks[disk]
+	return e != nil && e.Seal.File == l.opts.Stat(path).File
+}
+
+// noteEdit precedes the forgetting of a disk whose image was modified. The caller holds mu.
+func (l *Ledger) noteEdit(disk string) {
+	l.Reason, l.Edited = fmt.Sprintf("the file of disk %s was modified outside of vmctl", disk), true
+	if l.BeforeEdit == nil {
+		l.BeforeEdit = map[string]entry{}
+	}
+	if e := l.disks[disk]; e.Size > 0 {
+		l.BeforeEdit[disk] = *e
+	}
+}
+
+// ReplicatedSize returns the size that a disk had in its last resync, or 0 if that is unknown or its image is another file now.
+func (l *Ledger) ReplicatedSize(disk string) int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	known := l.BeforeEdit[disk]
+	if e := l.disks[disk]; e != nil && e.Size > 0 {
+		known = *e
+	}
+	if known.Seal.File != l.stat(disk).File {
+		return 0
+	}
+	return known.Size
 }
 
 // checkSinceBoot detects images that were modified outside vmctl after a host crash, and drops
@@ -126,7 +155,7 @@ func (l *Ledger) checkSinceBoot() {
 	}
 	for disk := range l.disks {
 		if changed := l.stat(disk).Changed; changed >= booted || changed < deviceUnwritten {
-			l.Reason, l.Edited = modifiedReason(disk), true
+			l.noteEdit(disk)
 			l.forget(disk)
 		}
 	}

@@ -75,7 +75,7 @@ func (e *Editor) resize(ctx context.Context, g *guest.Guest, op *guest.Operation
 	if err != nil {
 		return nil, err
 	}
-	if err := g.RefuseIf(ctx, "resize a disk of", guest.DisksUnsettled); err != nil {
+	if err := g.RefuseIf(ctx, "resize a disk of", guest.DisksUnsettled, guest.DamagedImage); err != nil {
 		return nil, err
 	}
 	sizes, err := g.Primary.DiskSizes(ctx)

@@ -14,14 +14,20 @@ import (
 
 // ReuseReplica reports whether an offline migration may skip the resync, because the destination's
 // replica is already up to date. Only a destination on an older release without ledgers qualifies. With
-// ledgers, a resync is cheap and also detects edits made outside vmctl.
+// ledgers, a resync is cheap and also detects edits made outside vmctl. A damaged image is never copied.
 func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
+	if j.guest.ImageDamage(ctx) != "" {
+		return j.isReplicaCurrent(ctx)
+	}
 	info := j.Peers.Info(j.status.To)
 	return !info.HasLedgers && !j.mayBeEdited() && j.isReplicaCurrent(ctx) && j.growReplica(ctx)
 }
 
 // CopyDisks copies the disk data that the destination lacks.
 func (j *migrationJob) CopyDisks(ctx context.Context, progress func(migrate.DiskProgress)) error {
+	if err := j.guest.RefuseIf(ctx, "copy", guest.DamagedImage); err != nil {
+		return err
+	}
 	return j.guest.Primary.ResyncStoppedGuest(ctx, func(now mirror.State) {
 		fraction := 1.0
 		if now.Total > now.SkippedHoleBytes {

@@ -36,6 +36,9 @@ func (s *Service) movePool(ctx context.Context, options api.PoolOptions) (isMove
 		if g.IsRunning() {
 			return false, nil, api.Errorf(api.Conflict, "%s: %s runs from it", attempt, g.Name()).WithHint("First stop or migrate that guest.")
 		}
+		if err := g.RefuseIf(ctx, attempt+", which holds", guest.CopiedByMove(*move)); err != nil {
+			return false, nil, err
+		}
 	}
 	if err := s.beginMove(attempt, *move); err != nil {
 		return false, nil, err

@@ -81,7 +81,7 @@ func (t *grown) seedPartner(ctx context.Context, g *guest.Guest, node string, ba
 	if problem, _ := t.registry.Health(); problem != "" { // the change of pair would fail afterwards
 		return api.Errorf(api.Unreachable, "%s", problem)
 	}
-	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, moveAttempt, guest.InTransition)); err != nil {
+	if err := cmp.Or(t.checkDisksTrusted(ctx, g), g.RefuseIf(ctx, moveAttempt, guest.InTransition)); err != nil {
 		return err
 	}
 	for ; ctx.Err() == nil; wait.Sleep(ctx, placementRetryDelay) {
@@ -125,11 +125,15 @@ func (t *grown) moveReplica(ctx, seeding context.Context, g *guest.Guest, node, 
 }
 
 // checkDisksTrusted fails if the guest's replica may have writes that its own disks have lost.
-func (t *grown) checkDisksTrusted(now state.State) error {
-	if failure := now.LocalState().DiskFailure; failure != "" && !t.Peers.IsExpelled(now.Partner()) {
+func (t *grown) checkDisksTrusted(ctx context.Context, g *guest.Guest) error {
+	now := g.State()
+	if t.Peers.IsExpelled(now.Partner()) {
+		return nil
+	}
+	if failure := now.LocalState().DiskFailure; failure != "" {
 		return api.Errorf(api.Conflict, "its replica stays on node %s, because a disk has failed here: %s", now.Partner(), failure)
 	}
-	return nil
+	return g.RefuseIf(ctx, moveAttempt, guest.DamagedImage)
 }
 
 // effectOfChange says what a change of pair means for a guest.
@@ -165,7 +169,7 @@ func (t *grown) requestFor(ctx context.Context, g *guest.Guest, only string) pla
 // changePartner moves a guest of this node to the best partner for a request, unless that is its
 // partner already. The caller must hold the guest's step lock. cause begins the explanation.
 func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRequest, cause string) (changed bool, _ error) {
-	if err := cmp.Or(t.checkDisksTrusted(g.State()), g.RefuseIf(ctx, moveAttempt, guest.InTransition)); err != nil {
+	if err := cmp.Or(t.checkDisksTrusted(ctx, g), g.RefuseIf(ctx, moveAttempt, guest.InTransition)); err != nil {
 		return false, err
 	}
 	// The operation's context is not used, so that a command waits for this step. To cancel it would outdate the replica.

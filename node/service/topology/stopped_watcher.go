@@ -56,6 +56,7 @@ type stoppedWatch struct {
 	needsResync bool
 	sentSpec    specs.Spec // the last spec that the partner is known to have
 	editStamp   string     // identifies the content of edited images at the last check
+	examinedAt  time.Time  // when edited images were last examined for damage
 	askAt       time.Time  // when to ask the partner about a replica that is in doubt, or zero
 	failures    int
 	retryAt     time.Time
@@ -132,6 +133,7 @@ func (w *stoppedWatcher) observe(s *stoppedWatch, now state.State) bool {
 	}
 	if now.Partner() == "" || !isAtRest(now) {
 		s.seen = restingState{}
+		s.guest.SetKnownDamage("")
 		w.forgetFailures(s)
 		return false
 	}
@@ -162,6 +164,7 @@ func (w *stoppedWatcher) check(ctx context.Context, s *stoppedWatch) error {
 	record := status.Guests[0]
 	edited, err := g.Primary.HasEditedImages(ctx)
 	if record.Outdated {
+		g.SetKnownDamage("") // the resync reports it
 		s.needsResync = err == nil && s.seen.hasPartnerUp && !(edited && s.isStillBeingEdited())
 		return err
 	}
@@ -170,7 +173,7 @@ func (w *stoppedWatcher) check(ctx context.Context, s *stoppedWatch) error {
 	} else { // the former replica stays until this one has had a link
 		s.needsResync = err == nil && !edited && s.seen.hasPartnerUp
 	}
-	if err != nil { // the replica is the good copy, and the guest's next start fails over to it
+	if s.findsDamage(ctx, edited, err) { // the replica is the good copy, and the guest's next start fails over to it
 		return nil
 	}
 	reason := "an image was modified outside of vmctl"
@@ -193,6 +196,22 @@ func (w *stoppedWatcher) check(ctx context.Context, s *stoppedWatch) error {
 		w.Journal.RecordThrottled(events.Info, "replica-outdated", g.Name(), fmt.Sprintf("the replica of %s needs a resync, because %s", g.Name(), reason))
 	}
 	return nil
+}
+
+// findsDamage publishes and reports whether an image is damaged, given the results of HasEditedImages. An examination reads
+// all tables of a qcow2 image, so it is rarely repeated for the same content.
+func (s *stoppedWatch) findsDamage(ctx context.Context, edited bool, err error) bool {
+	damage := s.guest.State().KnownDamage()
+	switch {
+	case err != nil:
+		damage, s.examinedAt = events.JoinLines(err.Error()), time.Time{}
+	case !edited:
+		damage = ""
+	case damage == "" || s.isStillBeingEdited() || time.Since(s.examinedAt) > maxResyncBackoff:
+		damage, s.examinedAt = s.guest.ImageDamage(ctx), time.Now()
+	}
+	s.guest.SetKnownDamage(damage)
+	return damage != ""
 }
 
 // isStillBeingEdited reports whether the guest's images have changed since the last call.

@@ -1,0 +1,102 @@
+//go:build long
+
+package faults
+
+import (
+	"bytes"
+	"cmp"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/packaging/lab"
+)
+
+// TestDamagedImagesSpareTheReplica damages or edits the images of stopped guests. The good copy must prevail.
+func TestDamagedImagesSpareTheReplica(t *testing.T) {
+	create := func(s *site, guest, diskOptions string) userDisk {
+		u := createWithData(s, guest, diskOptions, "--protection", "restart")
+		s.must(lab.Eventually(s.t.Context(), defaultTimeout, func() error { return hasSynced(s.t.Context(), s.A, guest, 1) }))
+		return u
+	}
+	expectOnB := func(u userDisk, want []byte) string {
+		return u.eventually(20*time.Second, func() string {
+			v := u.show(u.B)
+			if v.Owner != u.B.Name || v.Redundancy == nil || !v.Redundancy.ReplicaCurrent {
+				return "the guest is not protected on b"
+			} else if image, _ := os.ReadFile(v.Disks[1].Path); !bytes.Equal(image, want) {
+				return "the disk has lost its data"
+			} else if out, _ := u.vmctl(u.A, "status"); strings.Contains(out, "disk-failed") {
+				return out
+			}
+			return ""
+		})
+	}
+	expectRefusal := func(u userDisk, args ...string) string {
+		if out, code := u.vmctl(u.A, args...); code == 0 || !strings.Contains(out, "`vmctl migrate "+u.guest+"`") {
+			return strings.Join(args, " ") + " does not name the migration: " + out
+		}
+		return ""
+	}
+	halve := func(path string) error { return os.Truncate(path, 1<<19) }
+	migrateAfter := func(guest, format string, damage func(path string) error) func(*site) string {
+		return func(s *site) string {
+			u := create(s, guest, ",format="+format)
+			s.must(damage(u.path))
+			if problem := cmp.Or(
+				s.eventually(10*time.Second, func() string {
+					if out, _ := s.vmctl(s.B, "status"); !strings.Contains(out, "NOT PROTECTED") || !strings.Contains(out, "`vmctl migrate "+guest+"`") {
+						return out
+					}
+					return ""
+				}),
+				expectRefusal(u, "vm", "disk", "resize", guest, "data", "+1M"), expectRefusal(u, "vm", "disk", "add", guest, "1M"),
+			); problem != "" {
+				return problem
+			}
+			u.mustRun(s.A, "migrate", guest)
+			return expectOnB(u, dataOf(guest))
+		}
+	}
+	runFaults(t, currentBinary, formWithLongLeases, []fault{
+		{name: "a drain follows an edit", reproduce: func(s *site) string { // first, so that no other guest delays the drain
+			u := create(s, "edited", ",format=raw")
+			s.must(os.WriteFile(u.path, dataOf("edit"), 0))
+			u.mustRun(s.A, "node", "maintenance", "on")
+			u.mustRun(s.A, "node", "maintenance", "off")
+			return expectOnB(u, dataOf("edit"))
+		}},
+		{name: "a raw image is cut short", reproduce: migrateAfter("short", "raw", halve)},
+		{name: "a qcow2 image is cut short", reproduce: migrateAfter("torn", "qcow2", halve)},
+		{name: "an image is deleted", reproduce: migrateAfter("missing", "raw", os.Remove)},
+		{name: "a start follows the damage", reproduce: func(s *site) string {
+			u := create(s, "started", ",format=raw")
+			s.must(halve(u.path))
+			s.vmctl(s.A, "vm", "start", u.guest)
+			return expectOnB(u, dataOf(u.guest))
+		}},
+		{name: "a snapshot follows the damage", reproduce: func(s *site) string {
+			u := create(s, "saved", ",format=raw")
+			s.must(halve(u.path))
+			s.vmctl(s.A, "snapshot", "create", u.guest, "torn") // the ledger then forgets the image
+			u.mustRun(s.A, "migrate", u.guest)
+			return expectOnB(u, dataOf(u.guest))
+		}},
+		{name: "a pool is replaced by its copy", reproduce: func(s *site) string {
+			addRemovablePool(s, s.B, "fast")
+			pool := addRemovablePool(s, s.A, "fast")
+			u := create(s, "pooled", ",format=raw,pool=fast")
+			s.restartAgent(s.A, pool.unmount)
+			u.mustRun(s.A, "pool", "add", "fast", "dir:"+pool.root+".away") // the pool itself
+			s.must(cmp.Or(exec.Command("cp", "-a", pool.root+".away", pool.root+".copy").Run(), os.RemoveAll(pool.root+".away")))
+			if problem := expectRefusal(u, "pool", "add", "fast", "dir:"+pool.root+".copy"); problem != "" {
+				return problem
+			}
+			u.mustRun(s.A, "migrate", u.guest)
+			u.mustRun(s.A, "pool", "add", "fast", "dir:"+pool.root+".copy")
+			return expectOnB(u, dataOf(u.guest))
+		}},
+	})
+}
