@@ -76,9 +76,9 @@ func (g subject) decide(f Failure) Outcome {
 	switch {
 	case g.OwnerSilent:
 		return lost(StaysDown, g.Down)
-	case !g.Run && g.OlderHost != "" && g.hasLevel() && onOwner && (f.Part == Power || f.Part == Disk):
+	case !g.Run && g.awaitedUpgrade() != "" && g.hasLevel() && onOwner && (f.Part == Power || f.Part == Disk && g.OlderHost != ""):
 		// Counting it would keep the site unprotected for the whole of a rolling upgrade.
-		return survives(StaysDown, "it is stopped, and stopped guests are protected only once "+g.OlderHost+" is upgraded")
+		return survives(StaysDown, "it is stopped, and stopped guests are protected only once "+g.awaitedUpgrade()+" is upgraded")
 	case onOwner && f.Part == Power:
 		return g.failOver()
 	case g.Down != "":
@@ -93,7 +93,7 @@ func (g subject) decide(f Failure) Outcome {
 		return g.withoutLink()
 	case onPartner && f.Part == Power:
 		return g.withoutPartner(f.Host)
-	case g.site.Mode == ha.ModeWitness && g.Vote.Name != "" && f == g.voteFailure():
+	case g.site.Mode == ha.ModeWitness && g.Vote.Name != "" && (f == g.voteFailure() || f == Failure{Power, g.Vote.Host}):
 		return g.withoutVote()
 	case onPartner && g.hasLevel() && (f.Part == Disk && g.HasDisks || f.Part == Uplink && len(g.Bridges) > 0):
 		return survives(GoesOn, "it runs on "+g.Owner+", but would not be protected")
@@ -230,6 +230,8 @@ func (g subject) whyNoDecision() string {
 		return cannot + "its pair has no third vote"
 	case g.isVoteShutDown():
 		return cannot + g.describeVote() + " was shut down"
+	case g.Vote.Host == g.Owner:
+		return cannot + g.describeVote() + " runs on " + g.Owner + " too"
 	case g.Vote.Silent:
 		return cannot + g.describeVote() + " does not answer"
 	case slices.Contains(partner.NoVoteWith, g.Owner):
@@ -258,7 +260,7 @@ func (g subject) withoutPartner(failed string) Outcome {
 		return lost(Pauses, "it would pause without "+g.Partner+", because the fencing device of "+g.Owner+" does not work")
 	case !g.NeedsLease:
 		return survives(GoesOn, "it needs no lease")
-	case g.site.Mode == ha.ModeWitness && g.Vote.Name != "" && !g.Vote.Silent && !g.isVoteShutDown():
+	case g.site.Mode == ha.ModeWitness && g.Vote.Name != "" && !g.Vote.Silent && !g.isVoteShutDown() && (failed == "" || failed != g.Vote.Host):
 		return survives(GoesOn, g.Vote.Name+" confirms its lease"+g.etcdNote(failed))
 	}
 	return lost(Halts, "it would freeze without "+g.Partner+", because no voter would be left to confirm its lease")

@@ -82,7 +82,9 @@ type Guest struct {
 type Vote struct {
 	Name      string // empty if there is none
 	IsWitness bool
+	Host      string // the cluster's host on which the witness runs, if any
 	Silent    bool
+	IsOlder   bool // its release gives no vote for a stopped guest
 }
 
 // Path is a network path between two hosts.
@@ -149,6 +151,14 @@ func (s Site) HasQuorumWithout(failed string) bool {
 
 func rank(level ha.ProtectionLevel) int {
 	return 1 + slices.Index([]ha.ProtectionLevel{ha.LevelRestart, ha.LevelResume, ha.LevelFT}, level)
+}
+
+// awaitedUpgrade names the machine that must be upgraded before the guest is protected while it is stopped, or is "".
+func (g Guest) awaitedUpgrade() string {
+	if g.OlderHost == "" && g.Vote.IsOlder {
+		return g.Vote.Name
+	}
+	return g.OlderHost
 }
 
 func (g Guest) hasLevel() bool { return rank(g.Level) > 0 }

@@ -83,8 +83,8 @@ func describeProtection(guests []Guest) string {
 		switch {
 		case g.Run:
 			running++
-		case g.OlderHost != "":
-			older = cmp.Or(older, g.OlderHost)
+		case g.awaitedUpgrade() != "":
+			older = cmp.Or(older, g.awaitedUpgrade())
 		default:
 			stopped++
 		}

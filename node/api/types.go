@@ -97,6 +97,10 @@ type Redundancy struct {
 	LacksPrerequisite bool          `json:"lacks_prerequisite,omitempty"`
 	Paths             []NetworkPath `json:"paths,omitempty"`         // from the owner to the partner
 	NoEvacuation      string        `json:"no_evacuation,omitempty"` // why the guest would not migrate if it lost an uplink
+	// ThirdVoteOlder is set if the third vote runs release 0.3.0, which gives no vote for a stopped guest.
+	ThirdVoteOlder bool `json:"third_vote_older,omitempty"`
+	// ImageDamage says why the owner cannot use an image of the stopped guest.
+	ImageDamage string `json:"image_damage,omitempty"`
 }
 
 // DiskFile is the location of a guest's disk.

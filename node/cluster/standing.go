@@ -36,6 +36,13 @@ func (m *Members) IsTrusted() bool { return m.gate.Standing() == lineage.Trusted
 // IsTrusted is like Members.IsTrusted. A node that is not must also leave backup targets and virtual IPs alone.
 func (p *Peers) IsTrusted() bool { return p.Members.IsTrusted() }
 
+// IsVoterCurrent reports whether a third vote is known to run a later release than 0.3.0.
+func (p *Peers) IsVoterCurrent(id ha.NodeID) bool {
+	clusterID, _, _ := p.Cluster()
+	voter, _ := vote.Voter(id)
+	return p.Members.gate.HasShownLineage(clusterID, voter)
+}
+
 // CountVote makes a transaction that stores a vote tell this state directory from its older copies.
 func (p *Peers) CountVote(tx *store.Tx) error { return p.Members.gate.CountVote(tx, "") }
 

@@ -181,3 +181,10 @@ func HasWildcardHost(addr string) bool {
 	ip := net.ParseIP(host)
 	return err == nil && (host == "" || ip != nil && ip.IsUnspecified())
 }
+
+// IsSameHost reports whether two addresses have the same IP address or host name. Loopback addresses stand for different hosts.
+func IsSameHost(addr, other string) bool {
+	host, _, err := net.SplitHostPort(addr)
+	otherHost, _, _ := net.SplitHostPort(other)
+	return err == nil && host == otherHost && !net.ParseIP(host).IsLoopback()
+}

@@ -3,7 +3,6 @@ package membership
 import (
 	"cmp"
 	"context"
-	"net"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/task"
+	"vmctl/node/transport"
 	"vmctl/node/vote"
 	"vmctl/vm/wait"
 )
@@ -159,9 +159,7 @@ func (t *ThirdVotes) situation(roster *records.Roster, partner string) voterSitu
 func (t *ThirdVotes) hostsWitness(node string, roster *records.Roster) bool {
 	record, _ := t.Peers.Members.MembershipAndTLSIdentity()
 	witness, _ := record.Witness(ha.NodeID(roster.Witness))
-	host, _, err := net.SplitHostPort(witness.Addr)
-	nodeHost, _, _ := net.SplitHostPort(t.Peers.Members.AddrOf(node))
-	return err == nil && host == nodeHost && !net.ParseIP(host).IsLoopback()
+	return transport.IsSameHost(witness.Addr, t.Peers.Members.AddrOf(node))
 }
 
 // choose returns the pair's third vote, given its current one. A pair keeps a voter that works. While

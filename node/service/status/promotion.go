@@ -24,7 +24,7 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 	now := g.State()
 	isNeeded := needsManualPromotion
 	if !now.ShouldRun() {
-		isNeeded = cannotTakeOverStopped
+		isNeeded = s.cannotTakeOverStopped
 	}
 	// An unprotected guest has a copy here only from its migration until the destination has confirmed that.
 	hasCopy := now.Record().Spec.Protection.Level != specs.ProtectNone || !now.ShouldRun() && now.LocalState().SwitchedOver != nil
@@ -141,12 +141,12 @@ func needsManualPromotion(core ha.LeaseCoreStatus, id ha.GuestID) bool {
 }
 
 // cannotTakeOverStopped reports whether a command could not take a stopped guest over from its lost owner.
-func cannotTakeOverStopped(core ha.LeaseCoreStatus, id ha.GuestID) bool {
+func (s *Viewer) cannotTakeOverStopped(core ha.LeaseCoreStatus, id ha.GuestID) bool {
 	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return s.Guest == id })
 	if i < 0 || !hasNodeAlarm(core, ha.AlarmPeerLost) || core.Guests[i].NextStandby != "" {
 		return false
 	}
-	return core.Guests[i].Outdated || core.Guests[i].Arbiter == "" || hasNodeAlarm(core, ha.AlarmWitnessLost)
+	return core.Guests[i].Outdated || core.Guests[i].Arbiter == "" || hasNodeAlarm(core, ha.AlarmWitnessLost) || s.isThirdVoteOlder(core)
 }
 
 func hasNodeAlarm(core ha.LeaseCoreStatus, kind ha.AlarmKind) bool {

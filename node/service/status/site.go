@@ -15,6 +15,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/lease"
 	"vmctl/node/service/storage"
+	"vmctl/node/transport"
 	"vmctl/vm"
 	"vmctl/vm/specs"
 )
@@ -33,13 +34,20 @@ func (s *Viewer) viewRedundancy(ctx context.Context, g *guest.Guest) *api.Redund
 	if g.Spec().Protection.Level == specs.ProtectNone {
 		return r
 	}
+	r.ImageDamage = g.State().KnownDamage()
 	if core, err := s.core.GuestStatus(ctx, g.ID); err == nil && len(core.Guests) > 0 {
 		r.ReplicaCurrent, r.TiebreakerInForce = !core.Guests[0].Outdated, core.Guests[0].TiebreakerInForce
 		if core.Cluster.Mode == ha.ModeWitness {
 			r.ThirdVote, r.ThirdVoteReachable = s.Peers.WithVoterNames(string(core.Cluster.Witness)), lease.IsVoterReachable(core, core.WitnessLastSeen)
+			r.ThirdVoteOlder = s.isThirdVoteOlder(core)
 		}
 	}
 	return r
+}
+
+// isThirdVoteOlder reports whether a pair's third vote has answered, and runs release 0.3.0.
+func (s *Viewer) isThirdVoteOlder(core ha.LeaseCoreStatus) bool {
+	return core.Cluster.Mode == ha.ModeWitness && core.WitnessLastSeen != 0 && !s.Peers.IsVoterCurrent(core.Cluster.Witness)
 }
 
 // site collects the facts for package forecast. A guest without a view counts as one whose owner does not answer.
@@ -134,7 +142,12 @@ func guestFacts(c *api.Cluster, v api.VM, spec specs.Spec, partner string) forec
 		}
 	}
 	_, isNode := memberOf(c, r.ThirdVote)
-	g.Vote = forecast.Vote{Name: r.ThirdVote, IsWitness: c.Witness != nil && !(c.Grown && isNode), Silent: !r.ThirdVoteReachable}
+	g.Vote = forecast.Vote{Name: r.ThirdVote, IsWitness: c.Witness != nil && !(c.Grown && isNode), Silent: !r.ThirdVoteReachable, IsOlder: r.ThirdVoteOlder}
+	for _, m := range c.Members {
+		if g.Vote.IsWitness && transport.IsSameHost(m.Addr, c.Witness.Addr) {
+			g.Vote.Host = m.Name
+		}
+	}
 	g.Partner, g.PartnerSilent, g.Pending, g.NoEvacuation = r.Partner, !r.PartnerReachable, !r.TiebreakerInForce, r.NoEvacuation
 	for _, p := range r.Paths {
 		g.Paths = append(g.Paths, forecast.Path{Addr: p.Addr, Interface: p.Interface, Up: p.Up, HeartbeatOnly: p.HeartbeatOnly})
@@ -216,6 +229,8 @@ func whyDown(g forecast.Guest, v api.VM) string {
 		return "it cannot be judged, because it is not known which node owns it"
 	case g.OwnerSilent:
 		return "it cannot be judged, because its owner " + v.Owner + " does not answer"
+	case !v.Run && v.Redundancy != nil && v.Redundancy.ImageDamage != "":
+		return fmt.Sprintf("it is intact only on %s: on %s, %s. `vmctl migrate %s` moves it to its replica", g.Partner, v.Owner, v.Redundancy.ImageDamage, v.Name)
 	case !v.Run:
 		return ""
 	case g.Frozen:

@@ -33,6 +33,13 @@ func TestSummaryOfViews(t *testing.T) {
 		"b was shut down on purpose":    func(c *api.Cluster, _ *api.VM) { c.Members[1].State = api.MemberDown },
 		"the witness w does not answer": func(_ *api.Cluster, v *api.VM) { v.Redundancy.ThirdVoteReachable = false },
 		"because the witness w":         func(c *api.Cluster, v *api.VM) { v.Redundancy, c.Witness.Reachable = nil, false },
+		"the witness w runs on a too": func(c *api.Cluster, _ *api.VM) {
+			c.Witness.Addr, c.Members[0].Addr = "10.0.0.1:7441", "10.0.0.1:7440"
+		},
+		"web would freeze without b": func(c *api.Cluster, v *api.VM) {
+			c.Witness.Addr, c.Members[1].Addr, v.Lease = "10.0.0.2:7441", "10.0.0.2:7440", &api.Lease{Required: true}
+		},
+		"+no protection until w is upgraded": func(_ *api.Cluster, v *api.VM) { stop(v); v.Redundancy.ThirdVoteOlder = true },
 		"its partner cannot load its state: vring.num": func(_ *api.Cluster, v *api.VM) {
 			v.Replica.Trial = &api.QEMUCompatCheck{State: api.TrialRefused, Reason: "vring.num"}
 		},
