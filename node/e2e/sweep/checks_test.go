@@ -307,8 +307,9 @@ func (s *site) checkDiverged(v view) error {
 				return err
 			}
 			hasRun := slices.ContainsFunc(traces, func(t lab.SerialTrace) bool { return t.HasRun && guestID(t.Guest) == guestID(guest.Name) })
-			host := s.Node(diverged.Node) // it may have failed before the resumed guest printed anything
-			hasRun = hasRun || bytes.Contains(lab.ReadFileFrom(host.AgentLogPath(), s.logOffsets[host]), []byte("event=guest-resumed vm="+guestID(guest.Name)))
+			host := s.Node(diverged.Node) // after a failure in a start, it cannot tell whether the guest has written
+			start := regexp.MustCompile(`event=(guest-resumed|recovery-starts) vm=` + guestID(guest.Name) + `\b`)
+			hasRun = hasRun || start.Match(lab.ReadFileFrom(host.AgentLogPath(), s.logOffsets[host]))
 			wasTakenOver := len(s.logLines(`takes the stopped guest `+guestID(guest.Name)+`\S* over from node `+diverged.Node)) > 0
 			if !s.failed[diverged.Node] && !s.wasCut[guest.Owner] || !hasRun && !wasTakenOver {
 				return fmt.Errorf("%s has false diverged disks: %+v", guest.Name, diverged)
