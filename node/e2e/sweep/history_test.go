@@ -152,7 +152,7 @@ func (s *scenario) checkHistory(all map[string]history, id string) (restores int
 		restore := slices.IndexFunc(p.restores, func(q restoreRequest) bool { return q.requested.Before(r.at) && h[:i].hadCounter(found, q.snapshot) })
 		switch {
 		case i == 0 && p.source != "":
-			if !all[p.source].hadCounter(found, p.copied) {
+			if !s.sourceHadCounter(all, p, found) {
 				return 0, fmt.Errorf("%s has lost writes of %s, of which it is a copy: it begins with %v", id, p.source, r)
 			}
 			acknowledged = found
@@ -171,6 +171,19 @@ func (s *scenario) checkHistory(all map[string]history, id string) (restores int
 		}
 	}
 	return restores, nil
+}
+
+// sourceHadCounter reports whether the source of a copy may have held a number when it was copied. A source that is a copy
+// itself has the data of its own source until it runs.
+func (s *scenario) sourceHadCounter(all map[string]history, p promise, number int64) bool {
+	var ofSource promise
+	s.promise(p.source, func(current *promise) { ofSource = *current })
+	h := all[p.source]
+	isUnchanged := ofSource.source != "" && (len(h) == 0 || h[0].at.After(p.copied.from))
+	if isUnchanged && (len(h) == 0 || number < h[0].number) {
+		return s.sourceHadCounter(all, ofSource, number)
+	}
+	return h.hadCounter(number, p.copied)
 }
 
 func (p promise) allowsRollback(before history, number int64, at time.Time) bool {
