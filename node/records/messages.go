@@ -223,6 +223,8 @@ type DivergedDisks struct {
 	// ReplicaComplete is set if the node that took over had every acknowledged write, so that the failover
 	// lost no more than the guest's protection level allows.
 	ReplicaComplete bool `msgpack:"whole,omitempty"`
+	// Superseded is set if a switchover has left the disks, which could not become the replica. They are only a second copy until that is in sync.
+	Superseded bool `msgpack:"superseded,omitempty"`
 	// Blocks is set if the disks are not a full copy, but only the blocks that differ from this
 	// node's replica. Inexact is set if the replica has since changed without its old blocks being
 	// saved, so the disks cannot be rebuilt exactly. See api.DivergedDisks.

@@ -27,12 +27,14 @@ import (
 // are kept in one directory per ownership epoch, with these names:
 //   - divergedDirPrefix starts the name of such a directory.
 //   - removedSuffix marks a directory whose removal has begun.
-//   - inSyncMarker is a file that is present if the new owner had every acknowledged write.
+//   - inSyncMarker is a file that is present if the new owner had every acknowledged write. It contains supersededText if
+//     that owner has all that the disks contain.
 //   - relocatedInfix is part of the name of a link to a disk that is stored elsewhere.
 const (
 	divergedDirPrefix = "kept-epoch-"
 	removedSuffix     = ".removed"
 	inSyncMarker      = ".whole"
+	supersededText    = "superseded\n"
 	relocatedInfix    = ".moved."
 )
 
@@ -95,8 +97,8 @@ func (s *DivergedStore) LastKnown() ([]records.DivergedDisks, error) {
 // statDiverged fills in k from its directory. k.Since becomes the directory's ctime, which is when
 // the disks were set aside.
 func statDiverged(k *records.DivergedDisks) error {
-	_, err := os.Lstat(filepath.Join(k.Path, inSyncMarker))
-	k.ReplicaComplete = err == nil
+	marker, err := os.ReadFile(filepath.Join(k.Path, inSyncMarker))
+	k.ReplicaComplete, k.Superseded = err == nil, string(marker) == supersededText
 	return filepath.WalkDir(k.Path, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -183,11 +185,12 @@ func (p DivergedDiskRetentionPolicy) removable(list, onPeer []records.DivergedDi
 	for _, k := range list {
 		newer := 0
 		for _, other := range slices.Concat(list, onPeer) {
-			if other.Epoch > k.Epoch {
+			if other.Epoch > k.Epoch && !other.Superseded {
 				newer++
 			}
 		}
-		if p.KeepNewest >= 0 && newer >= p.KeepNewest && (p.MinAge == 0 && k.ReplicaComplete || p.MinAge > 0 && ages[k.Epoch] > p.MinAge) {
+		isOld := newer >= p.KeepNewest && (p.MinAge == 0 && k.ReplicaComplete || p.MinAge > 0 && ages[k.Epoch] > p.MinAge)
+		if p.KeepNewest >= 0 && (isOld || k.Superseded) {
 			expired = append(expired, k)
 		}
 	}
@@ -218,7 +221,11 @@ func (s *DivergedStore) Prune(policy DivergedDiskRetentionPolicy, onPeer []recor
 			policy.KeepNewest)
 	}
 	for _, k := range expired {
-		if err := s.Remove(k, why); err != nil {
+		reason := why
+		if k.Superseded {
+			reason = "the replica is complete, and the switchover has kept all their writes"
+		}
+		if err := s.Remove(k, reason); err != nil {
 			s.host.Journal.Record(events.Warning, "kept-stays", s.guest.Name(), err.Error())
 		}
 	}

@@ -376,7 +376,11 @@ func (s *Secondary) clearForReplica(local records.LocalState, request records.Op
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
 	if s.guest.FailoverKeptAllWrites(local.Epoch) {
-		if err := os.WriteFile(filepath.Join(disks, inSyncMarker), nil, 0o600); err != nil {
+		var marker []byte
+		if s.guest.HasNextOwnerAllWrites(local.Epoch) && len(local.UserFiles) == 0 {
+			marker = []byte(supersededText)
+		}
+		if err := os.WriteFile(filepath.Join(disks, inSyncMarker), marker, 0o600); err != nil {
 			return fmt.Errorf("keep the former owner's disks: %w", err)
 		}
 	}

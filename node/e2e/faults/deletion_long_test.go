@@ -157,3 +157,19 @@ func TestNothingDeletedWithoutProof(t *testing.T) {
 		}},
 	})
 }
+
+func TestMigratedQcow2IsDeleted(t *testing.T) {
+	const stays = "stays on the source"
+	compareWithRelease(t, lab.ThirdRelease, formWithLongLeases, []fault{{"the image stays beside its replica", stays, func(s *site) string {
+		u := createWithData(s, "thin", ",format=qcow2", "--protection", "restart", "--start")
+		s.awaitProtected(s.A, u.guest)
+		u.mustRun(s.A, "migrate", u.guest)
+		s.awaitProtected(s.B, u.guest)
+		return s.eventually(25*time.Second, func() string {
+			if images, _ := filepath.Glob(filepath.Join(s.A.StateDir(), "guests", "*", "*", "*.qcow2")); len(images) > 0 {
+				return images[0] + " " + stays
+			}
+			return ""
+		})
+	}}})
+}
