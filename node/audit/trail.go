@@ -152,7 +152,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 	returned := false
 	defer func() {
 		guest, failure := writer.outcome()
-		if !returned { // the handler panicked, as the proxy does when another node's response is cut off
+		if !returned && failure == nil { // the handler panicked, as the proxy does when another node's response is cut off
 			failure = api.Errorf(api.Unreachable, "the response was cut off; the call may or may not have taken effect")
 		}
 		if failure != nil {

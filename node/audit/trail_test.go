@@ -221,3 +221,20 @@ func FuzzArguments(f *testing.F) {
 		}
 	})
 }
+
+// A client hangs up at the line with an error, which can abort the proxy before the end of the response.
+func TestAbortedResponse(t *testing.T) {
+	for body, want := range map[string]string{`{"error": {"code": "conflict", "message": "it is busy"}}`: "it is busy", `{"phase": "pre-copy"}`: "cut off"} {
+		trail, j := newTrail()
+		func() {
+			defer func() { _ = recover() }()
+			forwardCall(trail, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				respondWith(http.StatusOK, body+"\n")(w, r)
+				panic(http.ErrAbortHandler)
+			}), "POST /v1/vms/web/migrate", "{}")
+		}()
+		if last := j.events[len(j.events)-1]; !strings.Contains(last.message, want) {
+			t.Errorf("after %s, the event is %q", body, last.message)
+		}
+	}
+}
