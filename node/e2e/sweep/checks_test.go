@@ -307,9 +307,8 @@ func (s *site) checkDiverged(v view) error {
 				return err
 			}
 			hasRun := slices.ContainsFunc(traces, func(t lab.SerialTrace) bool { return t.HasRun && guestID(t.Guest) == guestID(guest.Name) })
-			host := s.Node(diverged.Node) // after a failure in a start, it cannot tell whether the guest has written
-			start := regexp.MustCompile(`event=(guest-resumed|recovery-starts) vm=` + guestID(guest.Name) + `\b`)
-			hasRun = hasRun || start.Match(lab.ReadFileFrom(host.AgentLogPath(), s.logOffsets[host]))
+			// A host that has failed in a start or a resume does not know whether the guest has written.
+			hasRun = hasRun || len(s.logLines(`took over from `+diverged.Node+`\b.* vm=`+guestID(guest.Name)+`\b`)) > 0
 			wasTakenOver := len(s.logLines(`takes the stopped guest `+guestID(guest.Name)+`\S* over from node `+diverged.Node)) > 0
 			if !s.failed[diverged.Node] && !s.wasCut[guest.Owner] || !hasRun && !wasTakenOver {
 				return fmt.Errorf("%s has false diverged disks: %+v", guest.Name, diverged)
