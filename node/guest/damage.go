@@ -2,6 +2,7 @@ package guest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 
@@ -13,68 +14,106 @@ import (
 // A change of a stopped guest's image is either the user's edit, which the replica must follow, or damage, from which the
 // replica must be spared.
 
-// ImageDamage describes the first image of a stopped, protected guest that is missing, or that has changed and is not intact. It
-// returns "" for any other guest.
-func (g *Guest) ImageDamage(ctx context.Context) string {
+// ImageDamage describes the first damaged image of a stopped, protected guest, and returns "" for any other guest. After an error,
+// neither the images nor the replica may prevail, because a change could be either an edit or damage.
+func (g *Guest) ImageDamage(ctx context.Context) (string, error) {
 	return g.damageOf(ctx, g.Spec().LocalDisks())
 }
 
-func (g *Guest) damageOf(ctx context.Context, disks []specs.Disk) string {
+func (g *Guest) damageOf(ctx context.Context, disks []specs.Disk) (string, error) {
 	if now := g.State(); now.IsRunning() || now.PendingFailover() != nil || now.PendingRestore() != nil || !g.HasConfiguredProtection() {
-		return ""
+		return "", nil
 	}
-	if edited, err := g.Primary.HasEditedImages(ctx); !edited && err == nil {
-		return ""
-	}
+	edited, unchecked := g.Primary.HasEditedImages(ctx)
 	for _, d := range disks {
-		if err := g.checkIntact(ctx, d, 0); err != nil && ctx.Err() == nil { // an image grows to its spec's size only at the next start
-			return fmt.Sprintf("disk %s: %v", d.Name, err)
+		err := g.checkLength(ctx, d, 0) // an image grows to its spec's size only at the next start
+		if err == nil && (edited || unchecked != nil) && !g.Ledger().IsUnchanged(d.Name) {
+			err = g.checkMetadata(ctx, d)
+		}
+		switch {
+		case ctx.Err() != nil:
+			return "", context.Cause(ctx)
+		case errors.Is(err, disk.ErrDamaged) || disk.IsStorageFailure(err):
+			return fmt.Sprintf("disk %s: %v", d.Name, err), nil
+		case err != nil:
+			return "", fmt.Errorf("examine disk %s: %w", d.Name, err)
 		}
 	}
-	return ""
+	return "", nil
 }
 
 // DamagedImage applies while the replica of a stopped guest may be its only intact copy.
 func DamagedImage(ctx context.Context, g *Guest, attempt string) error {
-	return g.refuseIfDamaged(ctx, attempt, g.Spec().LocalDisks())
+	return g.RefuseIfDamaged(ctx, attempt, g.Spec().LocalDisks())
 }
 
-func (g *Guest) refuseIfDamaged(ctx context.Context, attempt string, disks []specs.Disk) error {
-	damage := g.damageOf(ctx, disks)
+// RefuseIfDamaged is like DamagedImage for some of the guest's disks.
+func (g *Guest) RefuseIfDamaged(ctx context.Context, attempt string, disks []specs.Disk) error {
+	damage, err := g.damageOf(ctx, disks)
 	if damage == "" {
-		return context.Cause(ctx)
+		return err
 	}
 	refusal := g.refusal(attempt, "an image is not intact on node %s: %s", g.NodeName(), damage)
 	if !g.isReplicaEligible(ctx) {
-		return refusal.WithHint("Repair that image, or restore a snapshot or a backup.")
+		return refusal.WithHint("Repair that image, or restore a snapshot or a backup. To use it as it is, run `vmctl vm set %s --protection none`.", g.Name())
 	}
 	return refusal.WithHint("Repair that image, or move the guest to its replica with `vmctl migrate %s`.", g.Name())
 }
 
-// checkIntact returns an error unless the disk can be read and is not cut short: a raw image must have minSize, and
-// the size of its last resync. Unlike for a failover, any error counts.
-func (g *Guest) checkIntact(ctx context.Context, d specs.Disk, minSize int64) error {
+// checkIntact returns an error unless the disk can be read and is not cut short. Unlike for a failover, any error counts.
+func (g *Guest) checkIntact(ctx context.Context, d specs.Disk) error {
+	minSize := int64(1)
+	if d.IsFirmwareOrTPM() {
+		minSize = 0
+	} else if g.DiskFile(d).Format == specs.FormatRaw {
+		minSize = max(minSize, int64(d.Size))
+	}
+	if err := g.checkLength(ctx, d, minSize); err != nil {
+		return err
+	}
 	probeCtx, cancel := context.WithTimeout(ctx, g.diskTimeout())
 	defer cancel()
-	file, least := g.DiskFile(d), int64(1)
-	if disk.IsThinVolume(file.Path) {
-		g.host.Pools.ProblemAt(probeCtx, file.Path) // activates the volume after a reboot
+	if err := disk.ProbeImage(probeCtx, g.DiskFile(d).Path, false); err != nil {
+		return err
 	}
-	info, err := disk.WithinDeadline(probeCtx, file.Path, func() (os.FileInfo, error) { return os.Stat(file.Path) })
-	if err != nil {
+	return g.checkMetadata(ctx, d)
+}
+
+// checkLength fails unless an image file has minSize and, if it is raw, the size of its last resync.
+func (g *Guest) checkLength(ctx context.Context, d specs.Disk, minSize int64) error {
+	ctx, cancel := context.WithTimeout(ctx, g.diskTimeout())
+	defer cancel()
+	file := g.DiskFile(d)
+	stat := func() (os.FileInfo, error) { return os.Stat(file.Path) }
+	info, err := disk.WithinDeadline(ctx, file.Path, stat)
+	if err != nil && disk.IsThinVolume(file.Path) {
+		g.host.Pools.ProblemAt(ctx, file.Path) // activates the volume after a reboot
+		info, err = disk.WithinDeadline(ctx, file.Path, stat)
+	}
+	if err != nil || !info.Mode().IsRegular() {
 		return err
 	}
 	if file.Format == specs.FormatRaw {
 		const padding = 511 // QEMU rounds a file up to whole sectors
-		least = max(least, minSize, g.Ledger().ReplicatedSize(d.Name)-padding)
+		minSize = max(minSize, g.Ledger().ReplicatedSize(d.Name)-padding)
 	}
-	if info.Mode().IsRegular() && !d.IsFirmwareOrTPM() && info.Size() < least {
-		return fmt.Errorf("%s is cut short at %d bytes", file.Path, info.Size())
+	if info.Size() < minSize {
+		return fmt.Errorf("%w: %s is cut short at %d bytes", disk.ErrDamaged, file.Path, info.Size())
 	}
-	if err := disk.ProbeImage(probeCtx, file.Path, false); err != nil || file.Format != specs.FormatQcow2 {
+	return nil
+}
+
+// checkMetadata reads all tables of a qcow2 image.
+func (g *Guest) checkMetadata(ctx context.Context, d specs.Disk) error {
+	file := g.DiskFile(d)
+	if file.Format != specs.FormatQcow2 {
+		return nil
+	}
+	if err := g.host.runner.CheckDiskBackingFilesAllowed(g.Guest, d); err != nil {
 		return err
 	}
-	return disk.QEMUImg{Path: g.host.Host.QEMUImg}.CheckQcow2(ctx, file.Path, int64(d.Size))
+	used, _ := disk.AllocatedBytes(file.Path) // a spec need not have a size
+	return disk.QEMUImg{Path: g.host.Host.QEMUImg}.CheckQcow2(ctx, file.Path, max(used, int64(d.Size)))
 }
 
 // CopiedByMove returns a Conflict that applies if a pool's new path may hold an outdated copy of an image, which would count as an

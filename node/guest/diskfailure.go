@@ -267,7 +267,7 @@ func (g *Guest) isReplicaEligible(ctx context.Context) bool {
 
 // failOverIfDiskUnusable hands a guest that is about to boot to the partner if one of its disks has failed,
 // and then returns errYielded. It must be called before the boot marks the replica outdated. Without a
-// replica that is in sync, the boot proceeds and reports any error of the disk.
+// replica that is in sync, the boot proceeds unless an image is damaged.
 func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
 	if st := g.State(); st.ProtectionLevel() != specs.ProtectNone && st.PendingRestore() == nil &&
 		!st.IsReplicaOutdatedConfirmed() && g.isReplicaEligible(ctx) {
@@ -276,7 +276,10 @@ func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
 			failure = g.probeDisks(ctx)
 		}
 		if failure == "" {
-			failure = g.ImageDamage(ctx)
+			var err error
+			if failure, err = g.ImageDamage(ctx); err != nil {
+				return fmt.Errorf("start %s: %w: %w", g.Name(), vm.ErrMissingPrerequisite, err)
+			}
 		}
 		if failure != "" {
 			err := g.failOverForDisk(ctx, failure, false)
@@ -287,6 +290,8 @@ func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
 				"To give up the replica and start from this node's disks, run `vmctl vm set %[1]s --protection none`",
 				g.Name(), vm.ErrMissingPrerequisite, failure, err)
 		}
+	} else if err := DamagedImage(ctx, g, "start"); err != nil { // an outdated replica may still be the better copy
+		return fmt.Errorf("%w: %w", vm.ErrMissingPrerequisite, err)
 	}
 	if err := g.RecoverFromDiskFailure(ctx); err != nil {
 		return fmt.Errorf("start %s: %w: %w", g.Name(), vm.ErrMissingPrerequisite, err)

@@ -103,7 +103,7 @@ func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec specs.Spec) (err 
 			WithHint("Start the guest first.")
 	case len(oldSpec.Disks) != len(newSpec.Disks):
 		remaining := slices.DeleteFunc(oldSpec.LocalDisks(), func(d specs.Disk) bool { return !HasDisk(newSpec, d.Name) })
-		if err := g.refuseIfDamaged(ctx, "change", remaining); err != nil {
+		if err := g.RefuseIfDamaged(ctx, "change", remaining); err != nil {
 			return err
 		}
 		err = g.Primary.ChangeStoppedDisks(ctx, newSpec)

@@ -118,7 +118,9 @@ func (g *Guest) TransferStoppedGuest(ctx context.Context) error {
 	if st.IsRunning() || st.MayBeStarting() || st.ShouldRun() {
 		return errors.New("it is being started")
 	}
-	if damage := g.ImageDamage(ctx); damage != "" {
+	if damage, err := g.ImageDamage(ctx); err != nil {
+		return err
+	} else if damage != "" {
 		return g.failOverForDisk(ctx, damage, false)
 	}
 	if edited, err := g.Primary.HasEditedImages(ctx); edited || err != nil {

@@ -33,7 +33,7 @@ func (g *Guest) ReleaseReplica(ctx context.Context) error {
 		return nil
 	}
 	for _, d := range g.Spec().LocalDisks() {
-		if err := g.checkIntact(ctx, d, int64(d.Size)); err != nil {
+		if err := g.checkIntact(ctx, d); err != nil {
 			return fmt.Errorf("%w: disk %s: %w", ErrDiskNotIntact, d.Name, err)
 		}
 	}

@@ -377,7 +377,7 @@ func (s *Secondary) clearForReplica(local records.LocalState, request records.Op
 	}
 	if s.guest.FailoverKeptAllWrites(local.Epoch) {
 		var marker []byte
-		if s.guest.HasNextOwnerAllWrites(local.Epoch) && len(local.UserFiles) == 0 {
+		if s.guest.HasNextOwnerAllWrites(local.Epoch) && len(local.UserFiles) == 0 && !s.mayHaveInternalSnapshots() {
 			marker = []byte(supersededText)
 		}
 		if err := os.WriteFile(filepath.Join(disks, inSyncMarker), marker, 0o600); err != nil {
@@ -401,6 +401,19 @@ func (s *Secondary) clearForReplica(local records.LocalState, request records.Op
 	s.host.Journal.Record(events.Warning, "disks-kept", name, text)
 	s.host.Peers.TriggerSync() // the partner lists diverged disks too
 	return nil
+}
+
+// mayHaveInternalSnapshots reports whether a qcow2 image of the guest may hold more than the disk's content.
+func (s *Secondary) mayHaveInternalSnapshots() bool {
+	ctx, cancel := context.WithTimeout(context.Background(), storageProbeTimeout)
+	defer cancel()
+	return slices.ContainsFunc(s.guest.Spec().LocalDisks(), func(d specs.Disk) bool {
+		if s.guest.DiskFile(d).Format != specs.FormatQcow2 {
+			return false
+		}
+		info, err := s.host.Runner.InspectDisk(ctx, s.guest, d)
+		return err != nil || info.HasSnapshots
+	})
 }
 
 func notReused(moved []records.RelocatedDisk, reused []records.DiskSize) []records.RelocatedDisk {

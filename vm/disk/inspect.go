@@ -14,14 +14,15 @@ import (
 
 // Info is the metadata of an image file, as reported by qemu-img info.
 type Info struct {
-	Format      string // as probed
-	VirtualSize int64  // bytes the guest sees
-	ActualSize  int64  // bytes on the host's file system
-	Backing     string // full path of the backing file; empty if none
-	DataFile    string // external data file of a qcow2
-	Dirty       bool   // was not closed cleanly
-	Corrupt     bool   // QEMU marked it as corrupt
-	Encrypted   bool
+	Format       string // as probed
+	VirtualSize  int64  // bytes the guest sees
+	ActualSize   int64  // bytes on the host's file system
+	Backing      string // full path of the backing file; empty if none
+	DataFile     string // external data file of a qcow2
+	Dirty        bool   // was not closed cleanly
+	Corrupt      bool   // QEMU marked it as corrupt
+	Encrypted    bool
+	HasSnapshots bool // internal ones
 }
 
 // Info probes the format of an image and returns its metadata. It also works while a guest has the
@@ -61,27 +62,38 @@ func (t QEMUImg) InfoWithFormat(ctx context.Context, path, format string) (Info,
 // exitCheckLeaks is the exit code of `qemu-img check` for an image that only wastes space.
 const exitCheckLeaks = 3
 
-// CheckQcow2 returns an error if a qcow2 image of the given virtual size is damaged or truncated. While a guest allocates
-// clusters, an intact image can appear damaged too.
+// ErrDamaged means that an image has lost data.
+var ErrDamaged = errors.New("the image is damaged")
+
+// CheckQcow2 returns ErrDamaged if a qcow2 image of the given virtual size is damaged or truncated. Any other error leaves
+// that open: while a program allocates clusters, an intact image can appear damaged too.
 func (t QEMUImg) CheckQcow2(ctx context.Context, path string, size int64) error {
 	ctx, cancel := scanContext(ctx, size)
 	defer cancel()
-	if _, code, err := t.run(ctx, "check", "-U", "-f", "qcow2", qemuName(path)); err != nil && code != exitCheckLeaks {
-		first, _, _ := strings.Cut(err.Error(), "\n")
-		return fmt.Errorf("check %s: %s", path, first)
+	_, code, err := t.run(ctx, "check", "-U", "-f", "qcow2", qemuName(path))
+	if code > 0 && code != exitCheckLeaks { // only now take the lock, which keeps the user's tools out
+		_, code, err = t.run(ctx, "check", "-f", "qcow2", qemuName(path))
 	}
-	return nil
+	if err == nil || code == exitCheckLeaks {
+		return nil
+	}
+	first, _, _ := strings.Cut(err.Error(), "\n")
+	if code > 0 {
+		return fmt.Errorf("%w: check %s: %s", ErrDamaged, path, first)
+	}
+	return fmt.Errorf("check %s: %s", path, first)
 }
 
 func parseInfo(output []byte) (Info, error) {
 	var raw struct {
-		Format      string `json:"format"`
-		VirtualSize int64  `json:"virtual-size"`
-		ActualSize  int64  `json:"actual-size"`
-		Backing     string `json:"backing-filename"`
-		FullBacking string `json:"full-backing-filename"`
-		Dirty       bool   `json:"dirty-flag"`
-		Encrypted   bool   `json:"encrypted"`
+		Format      string     `json:"format"`
+		VirtualSize int64      `json:"virtual-size"`
+		ActualSize  int64      `json:"actual-size"`
+		Backing     string     `json:"backing-filename"`
+		FullBacking string     `json:"full-backing-filename"`
+		Dirty       bool       `json:"dirty-flag"`
+		Encrypted   bool       `json:"encrypted"`
+		Snapshots   []struct{} `json:"snapshots"`
 		Specific    struct {
 			Data struct {
 				Corrupt  bool   `json:"corrupt"`
@@ -97,7 +109,7 @@ func parseInfo(output []byte) (Info, error) {
 		backing = raw.Backing
 	}
 	info := Info{
-		Format: raw.Format, VirtualSize: raw.VirtualSize, ActualSize: raw.ActualSize, Backing: backing,
+		Format: raw.Format, VirtualSize: raw.VirtualSize, ActualSize: raw.ActualSize, Backing: backing, HasSnapshots: len(raw.Snapshots) > 0,
 		DataFile: raw.Specific.Data.DataFile, Dirty: raw.Dirty, Corrupt: raw.Specific.Data.Corrupt, Encrypted: raw.Encrypted,
 	}
 	return info, nil

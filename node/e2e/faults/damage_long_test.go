@@ -53,6 +53,7 @@ func TestDamagedImagesSpareTheReplica(t *testing.T) {
 					return ""
 				}),
 				expectRefusal(u, "vm", "disk", "resize", guest, "data", "+1M"), expectRefusal(u, "vm", "disk", "add", guest, "1M"),
+				expectRefusal(u, "vm", "disk", "move", guest, "data", s.t.TempDir()),
 			); problem != "" {
 				return problem
 			}
@@ -83,6 +84,34 @@ func TestDamagedImagesSpareTheReplica(t *testing.T) {
 			s.vmctl(s.A, "snapshot", "create", u.guest, "torn") // the ledger then forgets the image
 			u.mustRun(s.A, "migrate", u.guest)
 			return expectOnB(u, dataOf(u.guest))
+		}},
+		{name: "a damaged disk is detached", reproduce: func(s *site) string {
+			u := create(s, "detached", ",format=raw")
+			s.must(halve(u.path))
+			return expectRefusal(u, "vm", "disk", "rm", u.guest, "data")
+		}},
+		{name: "an image is cut short under its guest", reproduce: func(s *site) string {
+			u := create(s, "running", ",format=raw")
+			u.mustRun(s.A, "vm", "start", u.guest)
+			s.awaitProtected(s.A, u.guest)
+			s.must(halve(u.path))
+			u.mustRun(s.A, "vm", "kill", u.guest)
+			s.vmctl(s.A, "vm", "start", u.guest)
+			return expectOnB(u, dataOf(u.guest))
+		}},
+		{name: "an edited image cannot be examined", reproduce: func(s *site) string {
+			u := create(s, "open", ",format=qcow2")
+			editor := exec.CommandContext(s.t.Context(), "qemu-io", u.path)
+			commands, inErr := editor.StdinPipe()
+			prompt, outErr := editor.StdoutPipe()
+			s.must(cmp.Or(inErr, outErr, editor.Start()))
+			_, err := prompt.Read(make([]byte, 1))
+			s.must(cmp.Or(err, halve(u.path))) // as if its tables were ahead of its data
+			_, code := s.vmctl(s.A, "migrate", u.guest)
+			if s.must(cmp.Or(commands.Close(), editor.Wait())); code == 0 {
+				return "the guest has left its edit behind"
+			}
+			return ""
 		}},
 		{name: "a pool is replaced by its copy", reproduce: func(s *site) string {
 			addRemovablePool(s, s.B, "fast")

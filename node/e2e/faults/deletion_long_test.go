@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -161,13 +162,21 @@ func TestNothingDeletedWithoutProof(t *testing.T) {
 func TestMigratedQcow2IsDeleted(t *testing.T) {
 	const stays = "stays on the source"
 	compareWithRelease(t, lab.ThirdRelease, formWithLongLeases, []fault{{"the image stays beside its replica", stays, func(s *site) string {
+		saved := createWithData(s, "saved", ",format=qcow2", "--protection", "restart")
+		s.must(exec.Command("qemu-img", "snapshot", "-c", "internal", saved.path).Run())
+		saved.mustRun(s.A, "vm", "start", saved.guest)
+		s.awaitProtected(s.A, saved.guest)
+		saved.mustRun(s.A, "migrate", saved.guest)
+		s.awaitProtected(s.B, saved.guest)
 		u := createWithData(s, "thin", ",format=qcow2", "--protection", "restart", "--start")
 		s.awaitProtected(s.A, u.guest)
 		u.mustRun(s.A, "migrate", u.guest)
 		s.awaitProtected(s.B, u.guest)
 		return s.eventually(25*time.Second, func() string {
-			if images, _ := filepath.Glob(filepath.Join(s.A.StateDir(), "guests", "*", "*", "*.qcow2")); len(images) > 0 {
-				return images[0] + " " + stays
+			if images, _ := filepath.Glob(filepath.Join(s.A.StateDir(), "guests", "*", "*", "*.qcow2")); len(images) > 1 {
+				return "an image " + stays
+			} else if len(images) == 0 || !strings.Contains(images[0], saved.show(s.B).UUID) {
+				return "an internal snapshot is lost"
 			}
 			return ""
 		})

@@ -227,7 +227,7 @@ func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, del
 	})
 }
 
-// checkDiskKeepable refuses to remove a protected disk whose file this node cannot reach. The partner deletes
+// checkDiskKeepable refuses to remove a protected disk whose file is damaged or out of reach. The partner deletes
 // the replica of a removed disk, which may then be the only copy.
 func (e *Editor) checkDiskKeepable(ctx context.Context, g *guest.Guest, d specs.Disk) error {
 	if d.IsShared() || g.Spec().Protection.Level == specs.ProtectNone {
@@ -239,7 +239,7 @@ func (e *Editor) checkDiskKeepable(ctx context.Context, g *guest.Guest, d specs.
 		problem = path + " is missing"
 	}
 	if problem == "" {
-		return nil
+		return g.RefuseIfDamaged(ctx, "remove a disk of", []specs.Disk{d})
 	}
 	return api.Errorf(api.Unsafe, "remove disk %s of %s: node %s cannot keep its data, and its replica would be deleted: %s",
 		d.Name, g.Name(), e.Node, problem).WithHint("Bring the storage back, or give up the data with --delete.")

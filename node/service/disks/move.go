@@ -149,7 +149,7 @@ func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
 	if err := g.RefuseIf(ctx, "move a disk of", guest.Frozen); err != nil {
 		return status, relocation, err
 	}
-	if err := g.RefuseIf(ctx, "move a disk of", guest.DisksUnsettled); err != nil {
+	if err := g.RefuseIf(ctx, "move a disk of", guest.DisksUnsettled, guest.DamagedImage); err != nil {
 		return status, relocation, err
 	}
 	if options.Directory == api.OriginalFile {

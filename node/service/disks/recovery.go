@@ -26,6 +26,9 @@ func recoverAdditionOrRemoval(ctx context.Context, g *guest.Guest, op operation.
 	if err := g.DisposeOfDisk(ctx, op); err != nil {
 		return false, err
 	}
+	if damage, err := g.ImageDamage(ctx); damage != "" || err != nil { // the replica may be the only usable copy
+		return op.Kind == operation.RemoveDisk, err
+	}
 	return op.Kind == operation.RemoveDisk, g.Primary.TrimStoppedReplica(ctx)
 }
 

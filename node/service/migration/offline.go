@@ -16,7 +16,7 @@ import (
 // replica is already up to date. Only a destination on an older release without ledgers qualifies. With
 // ledgers, a resync is cheap and also detects edits made outside vmctl. A damaged image is never copied.
 func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
-	if j.guest.ImageDamage(ctx) != "" {
+	if damage, _ := j.guest.ImageDamage(ctx); damage != "" { // CopyDisks reports an error
 		return j.isReplicaCurrent(ctx)
 	}
 	info := j.Peers.Info(j.status.To)

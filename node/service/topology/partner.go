@@ -238,7 +238,8 @@ func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options 
 ) error {
 	t.Peers.SyncAll(ctx)
 	partner, isProtected := t.Peers.PartnerOf(g.ID), g.HasConfiguredProtection()
-	if status.To = partner; options.To == partner || options.To == "" && isProtected && t.canSwitchOver(g) && !t.hasBetterHost(ctx, g) {
+	if status.To = partner; options.To == partner ||
+		options.To == "" && (g.State().KnownDamage() != "" || isProtected && t.canSwitchOver(g) && !t.hasBetterHost(ctx, g)) {
 		return nil
 	}
 	r := t.requestFor(ctx, g, options.To)

@@ -205,10 +205,9 @@ func (s *stoppedWatch) findsDamage(ctx context.Context, edited bool, err error) 
 	switch {
 	case err != nil:
 		damage, s.examinedAt = events.JoinLines(err.Error()), time.Time{}
-	case !edited:
-		damage = ""
-	case damage == "" || s.isStillBeingEdited() || time.Since(s.examinedAt) > maxResyncBackoff:
-		damage, s.examinedAt = s.guest.ImageDamage(ctx), time.Now()
+	case !edited || damage == "" || s.isStillBeingEdited() || time.Since(s.examinedAt) > maxResyncBackoff:
+		damage, _ = s.guest.ImageDamage(ctx) // in doubt, the replica is outdated, but the resync examines the images again
+		s.examinedAt = time.Now()
 	}
 	s.guest.SetKnownDamage(damage)
 	return damage != ""
