@@ -53,6 +53,9 @@ func (e *Editor) Change(ctx context.Context, guestName string, specPatch []byte,
 	defer func() { unlock() }()
 	return e.Reconfigure(ctx, guestName, operation.Change, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
 		spec, err := patchedSpec(g, specPatch)
+		if err == nil && contradictsInstantRestore(g.State().Record(), specPatch) {
+			err = g.RefuseIf(ctx, "change the protection of", guest.InUse(operation.Placement))
+		}
 		if !slices.Equal(spec.Devices, g.Spec().Devices) {
 			e.devicesMu.Lock()
 			unlock = e.devicesMu.Unlock
@@ -65,6 +68,17 @@ func (e *Editor) Change(ctx context.Context, guestName string, specPatch []byte,
 		}
 		return SpecChange{Spec: spec}, err
 	})
+}
+
+// contradictsInstantRestore reports whether a patch sets something that the end of an instant restore would set otherwise.
+func contradictsInstantRestore(record records.Guest, patch []byte) bool {
+	from, final := record.InstantRestore, record.Spec
+	if from == nil || from.Protection.Level == specs.ProtectNone || from.Protection.Level == "" {
+		return false
+	}
+	final.Protection, final.Restart.OnCrash = from.Protection, from.OnCrash
+	patched, _ := specs.PatchSpec(final, patch) // the caller has parsed it
+	return !reflect.DeepEqual(patched.Protection, from.Protection) || from.OnCrash != "" && patched.Restart.OnCrash != from.OnCrash
 }
 
 func patchedSpec(g *guest.Guest, patch []byte) (specs.Spec, error) {

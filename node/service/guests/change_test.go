@@ -10,6 +10,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
+	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
 )
@@ -110,5 +111,21 @@ func TestPreviewReportsWhatBlocksAStart(t *testing.T) {
 		if preview, err := n.Creator.Preview(t.Context(), "new", []byte("name: new")); err != nil || !strings.Contains(preview.CannotCreate, "in maintenance") {
 			t.Errorf("a new guest in maintenance: %q, %v", preview.CannotCreate, err)
 		}
+	})
+}
+
+// An instant restore ends by giving the guest the protection of its backup, which would undo these changes.
+func TestChangeDuringAnInstantRestore(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		n.MustCreate(agenttest.Spec("db", specs.ProtectNone))
+		n.Must(n.Guests.List()[0].UpdateRecord(func(r *records.Guest) {
+			r.InstantRestore = &records.InstantRestore{
+				Target: "nas", Protection: specs.Protection{Level: specs.ProtectResume}, OnCrash: specs.OnCrashResumeCheckpoint,
+			}
+		}))
+		for _, change := range []string{"protection: {level: none}", "protection: {interval_seconds: 3}", "restart: {on_crash: snapshot}"} {
+			n.WantRefusal(n.Set("db", change, false), api.Conflict, "still being streamed")
+		}
+		n.Must(n.Set("db", "recovery: {priority: 5}", false))
 	})
 }
