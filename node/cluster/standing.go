@@ -101,24 +101,26 @@ func (m *Members) connect(
 		return nil, errNotTrusted
 	}
 	to.Gate = m.gate
+	began := time.Now()
 	conn, err := id.Dial(ctx, to, purpose, guest, opts)
 	if purpose != vote.PurposeSweep { // former witnesses are swept too, and have no say
-		m.heedAnswer(to, err)
+		m.heedAnswer(to, began, err)
 	}
 	return conn, err
 }
 
 // heedAnswer acts on the result of a handshake. A witness can withhold its vote, but must not be able to stop running guests. It is
 // therefore believed only in its first answer after a boot of this host, which is when a clone begins.
-func (m *Members) heedAnswer(to transport.DialTarget, err error) {
+func (m *Members) heedAnswer(to transport.DialTarget, began time.Time, err error) {
 	code, isWitness := refusalCode(err), len(to.Fingerprint) > 0
 	switch {
+	case m.Identity() == nil: // this node has left meanwhile
 	case err == nil && isWitness:
 		m.isVouchedFor.Store(true)
 	case code == lineage.CodeWitnessCopied && isWitness:
 		m.refusals.Store(to.Name, Refusal{to.Name, lineage.Copied, time.Now()})
 	case lineage.Standing(code).IsFinal() && !isWitness, code == string(lineage.Copied) && m.gate.HasRebooted() && !m.isVouchedFor.Load():
-		m.gate.ChangeStanding(lineage.Standing(code))
+		m.gate.AcceptVerdict(lineage.Standing(code), began)
 	}
 }
 
@@ -144,7 +146,7 @@ func (m *Members) ProbeAt(ctx context.Context, node, addr string) error {
 }
 
 func (m *Members) probe(ctx context.Context, to transport.DialTarget, purpose string) error {
-	id := m.Identity()
+	began, id := time.Now(), m.Identity()
 	if id == nil {
 		return transport.ErrNoCluster
 	}
@@ -152,7 +154,7 @@ func (m *Members) probe(ctx context.Context, to transport.DialTarget, purpose st
 		to.Gate = showOnly{m.gate}
 	}
 	conn, err := id.Dial(ctx, to, purpose, "", wire.Options{})
-	if m.heedAnswer(to, err); err == nil {
+	if m.heedAnswer(to, began, err); err == nil {
 		conn.Close()
 	} else if refusalCode(err) == lineage.CodeConfirmed {
 		return nil

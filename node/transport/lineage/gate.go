@@ -73,6 +73,7 @@ type Gate struct {
 	own        ownRecord
 	shown      []wire.Run // own.Runs as far as they are durable
 	isOwnDirty bool
+	resetAt    time.Time // earlier handshakes belong to a membership that has ended
 	clusters   map[string]map[string]sighting
 	dirty      map[string]bool // by cluster ID; true if the change is more than a pulse
 	admissions map[[2]string]*admission
@@ -151,6 +152,15 @@ func (g *Gate) ChangeStanding(to Standing) {
 	g.changeStanding(to)
 }
 
+// AcceptVerdict is like ChangeStanding for the answer to a call that began at the given time.
+func (g *Gate) AcceptVerdict(verdict Standing, began time.Time) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !began.Before(g.resetAt) {
+		g.changeStanding(verdict)
+	}
+}
+
 func (g *Gate) changeStanding(to Standing) {
 	if g.own.Standing.IsFinal() {
 		return
@@ -173,7 +183,7 @@ func (g *Gate) dismiss(key [2]string) {
 // Reset makes a node that has left its cluster trusted again, durably.
 func (g *Gate) Reset() error {
 	g.mu.Lock()
-	g.own.Standing, g.isOwnDirty = Trusted, true
+	g.own.Standing, g.isOwnDirty, g.resetAt = Trusted, true, time.Now()
 	g.mu.Unlock()
 	_, err := g.flush(false)
 	return err
@@ -256,7 +266,7 @@ func (g *Gate) admit(remote transport.Remote) (*admission, error) {
 		seen.Pulse = 0 // another connection has overtaken this handshake
 	}
 	switch standing := Standing(theirs.Standing); {
-	case g.own.Standing.IsFinal():
+	case g.own.Standing.IsFinal() || remote.Began.Before(g.resetAt):
 		return nil, errRefusedHere
 	case remote.Installation < known.Installation || standing == Replaced:
 		return nil, &wire.RefusedError{Code: string(Replaced), Message: fmt.Sprintf("this host was replaced as node %s", remote.Name)}

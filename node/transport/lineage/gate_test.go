@@ -301,3 +301,24 @@ func TestPlaceTellsAFileFromItsSuccessor(t *testing.T) {
 		t.Errorf("the inode was %q, then %q, and that of a new file is %q", first.Inode, again.Inode, PlaceOf(path).Inode)
 	}
 }
+
+// A refused host leaves its cluster in order to join again. The handshakes that are under way then must not refuse it anew.
+func TestVerdictsEndWithTheMembership(t *testing.T) {
+	for direction, judge := range map[string]func(g *Gate, began time.Time){
+		"outgoing": func(g *Gate, began time.Time) { g.AcceptVerdict(Copied, began) },
+		"incoming": func(g *Gate, began time.Time) {
+			_, _, _ = g.Admit(transport.Remote{Name: "a", Began: began, Lineage: &wire.Lineage{Seen: &wire.Run{ID: 2, Pulse: 99}}})
+		},
+	} {
+		g, earlier := start(t, openDB(t), Place{}), time.Now().Add(-time.Second)
+		if err := g.Reset(); err != nil {
+			t.Fatal(err)
+		}
+		if judge(g, earlier); g.Standing() != Trusted {
+			t.Errorf("an earlier %s handshake makes the node %s", direction, g.Standing())
+		}
+		if judge(g, time.Now()); g.Standing() != Copied {
+			t.Errorf("a later %s handshake is ignored", direction)
+		}
+	}
+}
