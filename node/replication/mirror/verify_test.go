@@ -227,7 +227,9 @@ func TestVerifyWhileTheGuestDiscards(t *testing.T) {
 }
 
 // A chunk that the guest writes constantly is reported as impossible to verify, not as different.
-func TestVerifyHotChunk(t *testing.T) {
+func TestVerifyHotChunk(t *testing.T) { synctest.Test(t, testVerifyHotChunk) }
+
+func testVerifyHotChunk(t *testing.T) {
 	g, _ := newVerifyRig(t)
 	stop, done := make(chan struct{}), make(chan struct{})
 	g.live[0].set([]byte{1}, 9)
@@ -241,7 +243,7 @@ func TestVerifyHotChunk(t *testing.T) {
 			select {
 			case <-stop:
 				return
-			default:
+			case <-time.After(g.owner.forwardDelay / 2):
 			}
 		}
 	}()
