@@ -118,6 +118,7 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 	}
 	if err == nil {
 		err = m.ReconnectToRunningQEMU(ctx)
+		m.AdoptedAt = time.Now()
 	}
 	if err == nil && memoryComplete {
 		err = verifyMemoryComplete(ctx, m)
@@ -279,4 +280,21 @@ func (a *Manager) KillIfSwitchedOver(leaseRecord ha.GuestRecord) {
 	if err != nil && !errors.Is(err, guard.ErrNoGuard) && !errors.Is(err, guard.ErrGone) {
 		g.Log.Warn("cannot kill a guest whose ownership was transferred", "owner", leaseRecord.Owner, "error", err)
 	}
+}
+
+// adoptionPatience limits how long commands wait for an adopted guest's first link.
+const adoptionPatience = 10 * time.Second
+
+// awaitAdoptedMirrors waits while the writes of a guest that this agent has just adopted may be waiting for their link. A pause
+// would wait for them too, and keep QEMU's monitor from the commands that end their wait.
+func (g *Guest) awaitAdoptedMirrors(ctx context.Context) {
+	m := g.State().Machine()
+	if m == nil || !g.HasConfiguredProtection() {
+		return
+	}
+	ctx, cancel := context.WithDeadline(ctx, m.AdoptedAt.Add(adoptionPatience))
+	defer cancel()
+	_ = g.Await(ctx, func(now *state.State) bool { // a pause has a timeout of its own
+		return now.Machine() != m || now.ReplicationPhase() == state.Synced || now.IsReplicaOutdatedConfirmed()
+	})
 }

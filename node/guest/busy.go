@@ -117,9 +117,10 @@ func (g *Guest) refusal(attempt, reason string, args ...any) *model.Error {
 	return model.Errorf(model.Conflict, "%s %s: %s", attempt, g.Name(), fmt.Sprintf(reason, args...))
 }
 
-// Frozen applies while the guest's lease has expired. Its QEMU would not respond.
+// Frozen applies while the guest's lease has expired. Its QEMU would not respond. For the same reason, Frozen first waits for
+// the disk mirrors after a restart of the agent.
 func Frozen(ctx context.Context, g *Guest, attempt string) error {
-	if !g.IsFrozen(ctx) {
+	if g.awaitAdoptedMirrors(ctx); !g.IsFrozen(ctx) {
 		return nil
 	}
 	return g.refusal(attempt, "it is frozen, because %s", g.WhyFrozen()).

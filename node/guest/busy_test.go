@@ -1,9 +1,11 @@
 package guest
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"vmctl/ha"
 	"vmctl/node/model"
@@ -11,6 +13,8 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
+	"vmctl/vm"
+	"vmctl/vm/guard"
 )
 
 // newIdleGuest returns a stopped guest that node a owns, and whose partner is node b.
@@ -99,6 +103,31 @@ func TestDisksAreUnsettledWithoutLease(t *testing.T) {
 	g := newIdleGuest(t)
 	statetest.SetState(g, func(s *statetest.StateFields) { s.Machine, s.Deadline = &state.Machine{}, 1 })
 	wantRefusal(t, "DisksUnsettled", DisksUnsettled(t.Context(), g, "change"), model.Unsafe, "neither node b nor the third vote confirms")
+}
+
+type thawedGuard struct{ vm.Guard }
+
+func (thawedGuard) Status(context.Context) (guard.Status, error) { return guard.Status{}, nil }
+
+func TestCommandsWaitForAdoptedMirrors(t *testing.T) {
+	for what, c := range map[string]struct {
+		outcome func(*statetest.StateFields)
+		want    time.Duration
+	}{
+		"the link is up":          {func(s *statetest.StateFields) { s.Phase = state.Synced }, time.Second},
+		"the replica is outdated": {func(s *statetest.StateFields) { s.Detached = true }, time.Second},
+		"nothing happens":         {func(*statetest.StateFields) {}, adoptionPatience},
+	} {
+		inBubble(t, func(t *testing.T, g *Guest) {
+			began := time.Now()
+			m := &state.Machine{Machine: vm.NewMachine(vm.Platform{Log: g.Log}, g.Spec(), g.Layout, thawedGuard{}), AdoptedAt: began}
+			statetest.SetState(g, func(s *statetest.StateFields) { s.Machine, s.Deadline = m, guard.NoLeaseDeadline })
+			time.AfterFunc(time.Second, func() { statetest.SetState(g, c.outcome) })
+			if err := g.RefuseIf(t.Context(), "change", InTransition, Frozen); err != nil || time.Since(began) != c.want {
+				t.Errorf("%s: a command waits for %v, want %v; error: %v", what, time.Since(began), c.want, err)
+			}
+		})
+	}
 }
 
 func TestRefuseIfReturnsTheFirstConflict(t *testing.T) {

@@ -48,7 +48,6 @@ const (
 	releaseFileTimeout   = 10 * time.Second       // how long QEMU may take to close a file
 	maxSettleAttempts    = 5                      // how often to try to make QEMU close the files left over from a move
 	pivotTimeout         = 2 * time.Second        // how long the guest may be paused for the end of the copy
-	adoptionPatience     = 10 * time.Second       // how long a move waits for the first link after an agent's restart
 	copyProgressInterval = 200 * time.Millisecond // time between progress reports
 )
 
@@ -66,7 +65,6 @@ type DiskRelocator struct {
 // after the copy is complete. If QEMU, the agent or the host dies before that step, the disk stays
 // in its old file.
 func (s *DiskRelocator) RelocateLive(ctx context.Context, m *state.Machine, r DiskRelocation) error {
-	s.awaitAdoptedMirrors(ctx, m)
 	s.opMu.Lock()
 	defer s.opMu.Unlock()
 	if err := s.settle(ctx, m); err != nil { // clean up after an earlier relocation
@@ -92,19 +90,6 @@ func (s *DiskRelocator) RelocateLive(ctx context.Context, m *state.Machine, r Di
 		return fmt.Errorf("QEMU has kept the disk in %s", current.Path)
 	}
 	return err
-}
-
-// awaitAdoptedMirrors waits while the writes of a guest that this agent has just adopted may be waiting for their link. A pause
-// would wait for them too, and keep QEMU's monitor from the commands that end their wait.
-func (s *DiskRelocator) awaitAdoptedMirrors(ctx context.Context, m *state.Machine) {
-	if !m.StartedByPreviousAgent || s.guest.Spec().Protection.Level == specs.ProtectNone {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, adoptionPatience)
-	defer cancel()
-	_ = s.guest.Await(ctx, func(now *state.State) bool { // the pause has a timeout of its own
-		return now.Machine() != m || now.ReplicationPhase() == state.Synced || now.IsReplicaOutdatedConfirmed()
-	})
 }
 
 // pivot pauses the guest, finishes the copy and switches the disk to the new file. The guest stays

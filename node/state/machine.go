@@ -16,6 +16,7 @@ type Machine struct {
 	*vm.Machine
 	Epoch                  uint64
 	StartedByPreviousAgent bool                    // started by a previous agent
+	AdoptedAt              time.Time               // when this agent took over from that one
 	GuestClockSyncer       *clock.GuestClockSyncer // nil if the guest has no guest agent port
 	StopLeaseForwarding    func()                  // stops lease forwarding to the guard; may be nil
 	PostCopy               *postcopy.MemoryPull    // post-copy transfer; nil if all memory was present at the start
