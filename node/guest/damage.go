@@ -24,10 +24,10 @@ func (g *Guest) damageOf(ctx context.Context, disks []specs.Disk) (string, error
 	if now := g.State(); now.IsRunning() || now.PendingFailover() != nil || now.PendingRestore() != nil || !g.HasConfiguredProtection() {
 		return "", nil
 	}
-	edited, unchecked := g.Primary.HasEditedImages(ctx)
+	g.StoreReplicatedSizes(ctx)
 	for _, d := range disks {
 		err := g.checkLength(ctx, d, 0) // an image grows to its spec's size only at the next start
-		if err == nil && (edited || unchecked != nil) && !g.Ledger().IsUnchanged(d.Name) {
+		if err == nil && !g.Ledger().IsUndisturbed(d.Name) {
 			err = g.checkMetadata(ctx, d)
 		}
 		switch {
@@ -95,7 +95,7 @@ func (g *Guest) checkLength(ctx context.Context, d specs.Disk, minSize int64) er
 	}
 	if file.Format == specs.FormatRaw {
 		const padding = 511 // QEMU rounds a file up to whole sectors
-		minSize = max(minSize, g.Ledger().ReplicatedSize(d.Name)-padding)
+		minSize = max(minSize, g.ReplicatedSize(d)-padding)
 	}
 	if info.Size() < minSize {
 		return fmt.Errorf("%w: %s is cut short at %d bytes", disk.ErrDamaged, file.Path, info.Size())
@@ -103,7 +103,7 @@ func (g *Guest) checkLength(ctx context.Context, d specs.Disk, minSize int64) er
 	return nil
 }
 
-// checkMetadata reads all tables of a qcow2 image.
+// checkMetadata reads all tables of a qcow2 image, unless it has found the same content intact before.
 func (g *Guest) checkMetadata(ctx context.Context, d specs.Disk) error {
 	file := g.DiskFile(d)
 	if file.Format != specs.FormatQcow2 {
@@ -112,8 +112,16 @@ func (g *Guest) checkMetadata(ctx context.Context, d specs.Disk) error {
 	if err := g.host.runner.CheckDiskBackingFilesAllowed(g.Guest, d); err != nil {
 		return err
 	}
+	token := g.DiskFileChangeToken(d)
+	if intact, _ := g.intactImages.Load(d.Name); token != "" && intact == token {
+		return nil
+	}
 	used, _ := disk.AllocatedBytes(file.Path) // a spec need not have a size
-	return disk.QEMUImg{Path: g.host.Host.QEMUImg}.CheckQcow2(ctx, file.Path, max(used, int64(d.Size)))
+	err := disk.QEMUImg{Path: g.host.Host.QEMUImg}.CheckQcow2(ctx, file.Path, max(used, int64(d.Size)))
+	if err == nil {
+		g.intactImages.Store(d.Name, token)
+	}
+	return err
 }
 
 // CopiedByMove returns a Conflict that applies if a pool's new path may hold an outdated copy of an image, which would count as an

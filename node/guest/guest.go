@@ -33,6 +33,7 @@ type Guest struct {
 	cleaned          chan struct{}  // closed when the cleanup of a removed guest has finished
 	probed           chan struct{}  // closed after the check for a QEMU process that a previous agent left
 	leaseRecordStale chan struct{}  // asks maintainLeaseRecord to check the lease record; capacity 1
+	intactImages     sync.Map       // by disk, the change token of the last qcow2 image that checkMetadata has passed
 	lastMetadata     metadataInputs // what the guest's metadata file was last written from; guarded by WithRecordWritesBlocked
 
 	// Only the guest's goroutine writes these fields.

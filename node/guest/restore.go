@@ -78,7 +78,7 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 	if err == nil {
 		err = g.UpdateLocalState(func(p *records.LocalState) {
 			restore.SwitchToRestoredDisks(p)
-			p.Epoch, p.From, p.SwitchedOver, p.PostCopy = epoch, nil, nil, nil
+			p.Epoch, p.From, p.SwitchedOver, p.PostCopy, p.ReplicatedSizes = epoch, nil, nil, nil, nil
 		})
 	}
 	if err != nil {

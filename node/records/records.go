@@ -25,6 +25,8 @@ type LocalState struct {
 	AddedDisk string `msgpack:"added_disk,omitempty"`
 	// Sizes are the disk sizes when the guest last ran here with protection.
 	Sizes []DiskSize `msgpack:"sizes"`
+	// ReplicatedSizes repeats the ledger's sizes of the owner's images, by epoch and disk.FileID. A ledger may be discarded at any time.
+	ReplicatedSizes map[string]int64 `msgpack:"replicated_sizes,omitempty" json:",omitempty"`
 	// From is the switchover or failover at which these disks were identical to the previous
 	// owner's. If From is nil, the disks may lack some of that owner's writes.
 	From *SwitchoverPoint `msgpack:"from,omitempty"`

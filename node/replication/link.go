@@ -189,6 +189,7 @@ func (s *Primary) onSynced(ctx context.Context) error {
 			s.markLedgerVerified()
 		}
 	}
+	s.guest.StoreReplicatedSizes(ctx)
 	s.host.Journal.Record(events.Info, "replica-synced", name, text)
 	return nil
 }

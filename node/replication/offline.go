@@ -70,6 +70,7 @@ func (s *Primary) resyncStopped(ctx context.Context, sizes []records.DiskSize, i
 	if err != nil {
 		return err
 	}
+	s.guest.StoreReplicatedSizes(ctx)
 	return s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core)
 }
 

@@ -1,9 +1,11 @@
 package state
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -92,6 +94,43 @@ func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 			return !slices.ContainsFunc(g.Spec().Disks, func(d specs.Disk) bool { return d.Name == name })
 		},
 	})
+}
+
+// ReplicatedSize returns the size that a disk had in its last resync, or 0 if that is unknown or its image is another file now.
+func (g *Guest) ReplicatedSize(d specs.Disk) int64 {
+	return cmp.Or(g.Ledger().ReplicatedSize(d.Name), g.State().local.ReplicatedSizes[g.imageKey(d)])
+}
+
+// imageKey includes the epoch, because a file may have been a replica of any size since an earlier one.
+func (g *Guest) imageKey(d specs.Disk) string {
+	if id := disk.FileID(g.DiskFile(d).Path); id != "" {
+		return fmt.Sprint(g.State().epoch, " ", id)
+	}
+	return ""
+}
+
+// StoreReplicatedSizes lets ReplicatedSize outlast the ledger. It writes only after a change.
+func (g *Guest) StoreReplicatedSizes(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	sizes, err := disk.WithinDeadline(ctx, "the sizes of "+g.ID, func() (map[string]int64, error) {
+		sizes := map[string]int64{}
+		for _, d := range g.Spec().LocalDisks() {
+			key := g.imageKey(d)
+			if key == "" { // its storage may return
+				return nil, nil
+			} else if size := g.ReplicatedSize(d); size > 0 {
+				sizes[key] = size
+			}
+		}
+		return sizes, nil
+	})
+	if err == nil && len(sizes) > 0 && !maps.Equal(sizes, g.State().local.ReplicatedSizes) {
+		err = g.UpdateLocalState(func(p *records.LocalState) { p.ReplicatedSizes = sizes })
+	}
+	if err != nil && ctx.Err() == nil {
+		g.Log.Warn("cannot store the sizes of the images", "error", err)
+	}
 }
 
 // diskPath returns the image path of the named disk, which may not be in this node's spec yet.

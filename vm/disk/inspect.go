@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -71,6 +72,11 @@ func (t QEMUImg) CheckQcow2(ctx context.Context, path string, size int64) error 
 	ctx, cancel := scanContext(ctx, size)
 	defer cancel()
 	_, code, err := t.run(ctx, "check", "-U", "-f", "qcow2", qemuName(path))
+	if code > 0 && hasOnlyRefcountErrors(err) {
+		if info, err := t.InfoWithFormat(ctx, path, "qcow2"); err == nil && info.Dirty && !info.Corrupt {
+			return nil // with lazy_refcounts, QEMU rebuilds them when it opens the image
+		}
+	}
 	if code > 0 && code != exitCheckLeaks { // only now take the lock, which keeps the user's tools out
 		_, code, err = t.run(ctx, "check", "-f", "qcow2", qemuName(path))
 	}
@@ -82,6 +88,17 @@ func (t QEMUImg) CheckQcow2(ctx context.Context, path string, size int64) error 
 		return fmt.Errorf("%w: check %s: %s", ErrDamaged, path, first)
 	}
 	return fmt.Errorf("check %s: %s", path, first)
+}
+
+var refcountError = regexp.MustCompile(`(ERROR|Leaked) (cluster \d+|OFLAG_COPIED .*) refcount=\d+`)
+
+func hasOnlyRefcountErrors(checkErr error) bool {
+	for line := range strings.Lines(checkErr.Error()) {
+		if !refcountError.MatchString(line) {
+			return false
+		}
+	}
+	return true
 }
 
 func parseInfo(output []byte) (Info, error) {

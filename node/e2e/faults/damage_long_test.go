@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -61,6 +62,15 @@ func TestDamagedImagesSpareTheReplica(t *testing.T) {
 			return expectOnB(u, dataOf(guest))
 		}
 	}
+	loseLedger := func(guest, format string) func(*site) string {
+		return func(s *site) string {
+			u := create(s, guest, ",format="+format)
+			ledger := u.ledgerPath(s.A)
+			s.restartAgent(s.A, func() { s.must(cmp.Or(os.Remove(ledger), halve(u.path))) })
+			s.vmctl(s.A, "vm", "start", guest)
+			return expectOnB(u, dataOf(guest))
+		}
+	}
 	runFaults(t, currentBinary, formWithLongLeases, []fault{
 		{name: "a drain follows an edit", reproduce: func(s *site) string { // first, so that no other guest delays the drain
 			u := create(s, "edited", ",format=raw")
@@ -98,6 +108,28 @@ func TestDamagedImagesSpareTheReplica(t *testing.T) {
 			u.mustRun(s.A, "vm", "kill", u.guest)
 			s.vmctl(s.A, "vm", "start", u.guest)
 			return expectOnB(u, dataOf(u.guest))
+		}},
+		{name: "a crash tears a qcow2 image", reproduce: func(s *site) string {
+			u := create(s, "crashed", ",format=qcow2")
+			u.mustRun(s.A, "vm", "start", u.guest)
+			s.awaitProtected(s.A, u.guest)
+			s.must(cmp.Or(halve(u.path), syscall.Kill(u.show(s.A).PID, syscall.SIGKILL)))
+			return expectOnB(u, dataOf(u.guest))
+		}},
+		{name: "the ledger is lost with the end of a raw image", reproduce: loseLedger("forgotten", "raw")},
+		{name: "the ledger is lost with the end of a qcow2 image", reproduce: loseLedger("unknown", "qcow2")},
+		{name: "a start beside an outdated replica", reproduce: func(s *site) (problem string) {
+			u := create(s, "behind", ",format=raw")
+			s.restartAgent(s.B, func() {
+				u.mustRun(s.A, "vm", "start", u.guest)
+				u.mustRun(s.A, "vm", "kill", u.guest)
+				s.must(halve(u.path))
+			})
+			if out, code := s.vmctl(s.A, "vm", "start", u.guest); code == 0 || !strings.Contains(out, "cut short") {
+				problem = "the start does not name the damage: " + out
+			}
+			u.mustRun(s.A, "vm", "rm", "--force", u.guest)
+			return problem
 		}},
 		{name: "an edited image cannot be examined", reproduce: func(s *site) string {
 			u := create(s, "open", ",format=qcow2")

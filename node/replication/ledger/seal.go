@@ -112,12 +112,12 @@ func (l *Ledger) HasEditedImages(disks []string) (edited bool, _ error) {
 	return edited || l.Edited, nil
 }
 
-// IsUnchanged reports whether a disk has been resynced, and only vmctl and the guest have written to its image since.
-func (l *Ledger) IsUnchanged(disk string) bool {
+// IsUndisturbed reports whether a disk has been resynced, and has had neither an unverified crash nor an outside change since.
+func (l *Ledger) IsUndisturbed(disk string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	e, now := l.disks[disk], l.stat(disk)
-	return e != nil && e.Size > 0 && now.File == e.Seal.File && !l.isModified(e, now)
+	return !l.Unverified && e != nil && e.Size > 0 && now.File == e.Seal.File && !l.isModified(e, now)
 }
 
 // IsImageAt reports whether a path leads to the file that the ledger knows as a disk's image, and not to a copy of it.

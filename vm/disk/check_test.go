@@ -1,0 +1,29 @@
+package disk
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+)
+
+func TestLazyRefcountsAreNoDamage(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "lazy.qcow2")
+	if out, err := exec.Command("qemu-img", "create", "-f", "qcow2", "-o", "lazy_refcounts=on", path, "8M").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	out, _ := exec.Command("qemu-io", "-c", "write 0 1M", "-c", "flush", "-c", "sigraise 9", path).CombinedOutput()
+	if info, err := (QEMUImg{}).Info(t.Context(), path); err != nil || !info.Dirty {
+		t.Fatalf("the crash has left no dirty image: %v: %s", err, out)
+	}
+	if err := (QEMUImg{}).CheckQcow2(t.Context(), path, 8<<20); err != nil {
+		t.Errorf("after a crash: %v", err)
+	}
+	if err := os.Truncate(path, 1<<19); err != nil {
+		t.Fatal(err)
+	}
+	if err := (QEMUImg{}).CheckQcow2(t.Context(), path, 8<<20); !errors.Is(err, ErrDamaged) {
+		t.Errorf("without its end: %v, want ErrDamaged", err)
+	}
+}
