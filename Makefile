@@ -160,6 +160,7 @@ newer-qemu: deps
 	packaging/newerqemu/unpack.sh $(NEWER)
 
 .PHONY: unit-long
+unit-long: PACKAGES += btrfs-progs
 unit-long: deps s3 newer-qemu
 	$(RACETEST) -tags long -p 2 $(call tagged,$(call without,./...,$(PURE) $(E2E)))
 

@@ -24,10 +24,13 @@ func (g *Guest) damageOf(ctx context.Context, disks []specs.Disk) (string, error
 	if now := g.State(); now.IsRunning() || now.PendingFailover() != nil || now.PendingRestore() != nil || !g.HasConfiguredProtection() {
 		return "", nil
 	}
+	if failure := g.State().LocalState().DiskFailure; failure != "" && g.isReplicaEligible(ctx) {
+		return failure, nil
+	}
 	g.StoreReplicatedSizes(ctx)
 	for _, d := range disks {
 		err := g.checkLength(ctx, d, 0) // an image grows to its spec's size only at the next start
-		if err == nil && !g.Ledger().IsUndisturbed(d.Name) {
+		if token, _ := g.intactImages.Load(d.Name); err == nil && (token == suspect || !g.Ledger().IsUndisturbed(d.Name)) {
 			err = g.checkMetadata(ctx, d)
 		}
 		switch {
@@ -40,6 +43,29 @@ func (g *Guest) damageOf(ctx context.Context, disks []specs.Disk) (string, error
 		}
 	}
 	return "", nil
+}
+
+// suspect stands in Guest.intactImages for an image that must be checked although nothing has written to it.
+const suspect = "suspect"
+
+// SuspectImages follows a failure to open the guest's images. A drive can damage them without changing their fingerprints.
+func (g *Guest) SuspectImages() {
+	for _, d := range g.Spec().LocalDisks() {
+		g.intactImages.Store(d.Name, suspect)
+	}
+}
+
+// RefuseIfInternalSnapshots fails if a disk's image holds more than a copy of its content would.
+func (g *Guest) RefuseIfInternalSnapshots(ctx context.Context, attempt string, d specs.Disk) error {
+	if g.DiskFile(d).Format != specs.FormatQcow2 {
+		return nil
+	}
+	info, err := g.host.runner.InspectDisk(ctx, g.Guest, d)
+	if !info.HasSnapshots {
+		return err
+	}
+	return g.refusal(attempt, "%s has internal snapshots, which the copy would lack", g.DiskFile(d).Path).
+		WithHint("Save them with `qemu-img convert -l`, and repeat the command with --force.")
 }
 
 // DamagedImage applies while the replica of a stopped guest may be its only intact copy.
@@ -111,6 +137,9 @@ func (g *Guest) checkMetadata(ctx context.Context, d specs.Disk) error {
 	}
 	if err := g.host.runner.CheckDiskBackingFilesAllowed(g.Guest, d); err != nil {
 		return err
+	}
+	if path := g.ShortenedReferencedFile(d); path != "" {
+		return fmt.Errorf("%w: %s is cut short", disk.ErrDamaged, path)
 	}
 	token := g.DiskFileChangeToken(d)
 	if intact, _ := g.intactImages.Load(d.Name); token != "" && intact == token {

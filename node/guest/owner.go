@@ -229,6 +229,7 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 	}
 	m, err := g.host.runner.Boot(ctx, g.Guest, epoch, vm.StartOptions{UseReplicaDisks: st.LocalState().Replica, Paused: isHeld})
 	if err != nil {
+		g.SuspectImages()
 		return nil, err
 	}
 	// A server with a static address may send nothing, and the switches would keep sending its frames to the former host.

@@ -107,7 +107,7 @@ func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, 
 		}
 		record(severity, "guest-yielded", name, fmt.Sprintf("%s was stopped on this node, because %s owns it now", name, st.Owner()))
 		return
-	case st.InPlannedStop():
+	case st.InPlannedStop(), m.HasUnreadableDisk:
 		return
 	case !st.Record().Run:
 		record(events.Info, "guest-stopped", name, fmt.Sprintf("%s stopped: %s", name, exit))

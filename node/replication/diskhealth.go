@@ -16,6 +16,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/model"
 	"vmctl/node/records"
+	"vmctl/node/replication/mirror"
 	"vmctl/node/state"
 	"vmctl/node/transport"
 	"vmctl/vm/disk"
@@ -41,6 +42,12 @@ func (s *Primary) abortResyncOnDiskFailure(ctx context.Context, endLink func(err
 	}) == nil {
 		endLink(errOwnDiskFailed)
 	}
+}
+
+// storeReadError stores a disk failure, and returns true, if the resync of an eligible replica has ended because the guest's own disk
+// cannot be read. That replica is then the good copy.
+func (s *Primary) storeReadError(linkErr error) bool {
+	return errors.Is(linkErr, mirror.ErrUnreadable) && s.guest.StoreDiskFailure(events.JoinLines(linkErr.Error())) == nil
 }
 
 // FindFailedFlush describes a disk that QEMU cannot flush, or returns "". QEMU reports a flush that found no space

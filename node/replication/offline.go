@@ -34,7 +34,7 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 		return err
 	}
 	if s.mayKeepStoppedInSync(ctx) {
-		if err = s.resyncStopped(ctx, sizes, true, progress); err == nil || ctx.Err() != nil {
+		if err = s.resyncStopped(ctx, sizes, true, progress); err == nil || ctx.Err() != nil || s.storeReadError(err) {
 			return err
 		}
 		s.guest.Log.Info("the replica is outdated during its resync", "reason", err)

@@ -215,6 +215,11 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 			err = s.replicateOnce(ctx, m, protector, mustBeEqual)
 			s.Output.onDisconnected()
 		}
+		if hold := s.hold.Load(); hold != nil && hold.isBoot && s.storeReadError(err) {
+			m.HasUnreadableDisk = true
+			m.KillNow() // the guest has not run yet, and its next start fails over
+			<-ctx.Done()
+		}
 		// After a switchover or an exit of QEMU, the disks no longer change, so the replica is
 		// still in sync. Wait here instead of marking it outdated, which would keep the partner from
 		// taking the guest.

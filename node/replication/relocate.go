@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -379,11 +380,19 @@ func (s *DiskRelocator) RelocateOffline(ctx context.Context, r DiskRelocation) e
 	s.copying.Store(true)
 	defer s.sweep()
 	defer s.copying.Store(false)
+	checkUnwritten := disk.WatchForWriters(s.guest.DiskFile(s.guest.Spec().Disks[r.Disk]).Path)
+	check := func() error { return cmp.Or(checkStillStopped(s.guest.State()), checkUnwritten()) }
+	if err := check(); err != nil {
+		return err
+	}
 	path, err := s.recordDestination(r)
 	if err != nil {
 		return err
 	}
 	if _, err := s.copyImage(ctx, r, s.createOptions(r, path), checkStillStopped); err != nil {
+		return err
+	}
+	if err := check(); err != nil {
 		return err
 	}
 	if r.NewSpec != nil {

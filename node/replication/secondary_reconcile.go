@@ -284,7 +284,7 @@ func (s *Secondary) lostImages() (lost []string) {
 		if _, err := statImage(path); errors.Is(err, disk.ErrNoAnswer) {
 			continue
 		}
-		if now := disk.FileID(path); now != was && (now != "" || disk.IsMissing(path)) {
+		if now := disk.FileID(path); now != was && disk.BirthID(path) != was && (now != "" || disk.IsMissing(path)) {
 			lost = append(lost, path)
 		}
 	}

@@ -98,29 +98,44 @@ func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 
 // ReplicatedSize returns the size that a disk had in its last resync, or 0 if that is unknown or its image is another file now.
 func (g *Guest) ReplicatedSize(d specs.Disk) int64 {
-	return cmp.Or(g.Ledger().ReplicatedSize(d.Name), g.State().local.ReplicatedSizes[g.imageKey(d)])
+	return cmp.Or(g.Ledger().ReplicatedSize(d.Name), g.State().local.ReplicatedSizes[g.imageKey(g.DiskFile(d).Path)])
+}
+
+// ShortenedReferencedFile returns a backing or data file of a disk that has become shorter, or "". QEMU would read zeroes there.
+func (g *Guest) ShortenedReferencedFile(d specs.Disk) string {
+	for _, path := range slices.Concat(g.referencedFiles(d.Name)) {
+		if info, err := os.Stat(path); err == nil && info.Size() < g.State().local.ReplicatedSizes[g.imageKey(path)] {
+			return path
+		}
+	}
+	return ""
 }
 
 // imageKey includes the epoch, because a file may have been a replica of any size since an earlier one.
-func (g *Guest) imageKey(d specs.Disk) string {
-	if id := disk.FileID(g.DiskFile(d).Path); id != "" {
+func (g *Guest) imageKey(path string) string {
+	if id := disk.FileID(path); id != "" {
 		return fmt.Sprint(g.State().epoch, " ", id)
 	}
 	return ""
 }
 
-// StoreReplicatedSizes lets ReplicatedSize outlast the ledger. It writes only after a change.
+// StoreReplicatedSizes lets ReplicatedSize outlast the ledger, and notes the lengths of backing and data files. It writes only after a change.
 func (g *Guest) StoreReplicatedSizes(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	sizes, err := disk.WithinDeadline(ctx, "the sizes of "+g.ID, func() (map[string]int64, error) {
 		sizes := map[string]int64{}
 		for _, d := range g.Spec().LocalDisks() {
-			key := g.imageKey(d)
+			key := g.imageKey(g.DiskFile(d).Path)
 			if key == "" { // its storage may return
 				return nil, nil
 			} else if size := g.ReplicatedSize(d); size > 0 {
 				sizes[key] = size
+			}
+			for _, path := range slices.Concat(g.referencedFiles(d.Name)) {
+				if info, err := os.Stat(path); err == nil && g.imageKey(path) != "" {
+					sizes[g.imageKey(path)] = max(info.Size(), g.State().local.ReplicatedSizes[g.imageKey(path)])
+				}
 			}
 		}
 		return sizes, nil

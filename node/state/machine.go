@@ -24,6 +24,7 @@ type Machine struct {
 	ResumedStateCapturedAt time.Time               // time from which the resumed guest's clock continues; zero if not resumed
 	RunStateAfterHold      vm.RunState             // set if the guest was resumed with stopped CPUs, which wait for its disk mirrors
 	LastAlive              time.Time               // last sign of life; set only when the guest is stopped as hung
+	HasUnreadableDisk      bool                    // set only when QEMU is killed for that, before the guest has run
 	PostCopyErr            error                   // why post-copy failed; set only when the guest is killed for that
 
 	Addresses   GuestIPAddressCache // reported by the guest agent

@@ -1,4 +1,4 @@
-// Package mounts reads the table of mounts, and the type and free space of a file system.
+// Package mounts reads the table of mounts, the type and free space of a file system, and its inode generations.
 //
 // Reading the table touches no mounted file system. Statfs and Fstatfs do, and block for as long as
 // a file server does not answer.

@@ -7,6 +7,7 @@ import (
 	"cmp"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -71,6 +72,50 @@ func TestDamagedImagesSpareTheReplica(t *testing.T) {
 			return expectOnB(u, dataOf(guest))
 		}
 	}
+	// rot damages an image behind a QEMU's back, so that no fingerprint shows it.
+	rot := func(u userDisk, offset int64) {
+		u.mustRun(u.A, "vm", "start", u.guest)
+		u.awaitProtected(u.A, u.guest)
+		image, err := os.OpenFile(u.path, os.O_WRONLY, 0)
+		u.must(err)
+		_, err = image.WriteAt(bytes.Repeat([]byte{0xff}, 16), offset)
+		u.must(cmp.Or(err, image.Close()))
+	}
+	rotHeader := func(guest string, command ...string) func(*site) string {
+		return func(s *site) string {
+			u := create(s, guest, ",format=qcow2")
+			rot(u, 0)
+			u.mustRun(s.A, "vm", "kill", guest)
+			s.vmctl(s.A, append(command, guest)...)
+			return expectOnB(u, dataOf(guest))
+		}
+	}
+	// A damaged compressed cluster is unreadable, like a bad sector. The resync after a crash meets it in a hot extent.
+	rotData := func(guest string, command ...string) func(*site) string {
+		return func(s *site) string {
+			u, raw := userDisk{site: s, guest: guest, path: filepath.Join(s.dir, guest+".qcow2")}, filepath.Join(s.dir, guest)
+			s.must(cmp.Or(lab.WriteRandomBootDisk(raw, 2<<20, 1<<20), os.Truncate(raw, 3<<20)))
+			u.runTool("qemu-img", "convert", "-O", "qcow2", raw, u.path)
+			before, err := os.Stat(u.path)
+			s.must(err)
+			u.runTool("qemu-io", "-c", "write -c -P 7 3008k 64k", u.path)
+			u.mustRun(s.A, "vm", "create", guest, "--memory", "32M", "--disk", "format=qcow2,path="+u.path, "--protection", "restart", "--restart", "never")
+			defer u.remove()
+			rot(u, before.Size())
+			u.awaitHotSet(s.A)
+			s.must(syscall.Kill(u.show(s.A).PID, syscall.SIGKILL))
+			s.vmctl(s.A, "vm", "kill", guest)
+			s.vmctl(s.A, append(command, guest)...)
+			return u.eventually(20*time.Second, func() string {
+				if v := u.show(s.B); v.Owner != s.B.Name || (v.PID == 0) != (command[0] == "migrate") {
+					return "the guest is " + string(v.State) + " on " + v.Owner
+				} else if image, _ := os.ReadFile(v.Disks[0].Path); !bytes.HasSuffix(image, bytes.Repeat([]byte{7}, 64<<10)) {
+					return "the disk has lost its data"
+				}
+				return ""
+			})
+		}
+	}
 	runFaults(t, currentBinary, formWithLongLeases, []fault{
 		{name: "a drain follows an edit", reproduce: func(s *site) string { // first, so that no other guest delays the drain
 			u := create(s, "edited", ",format=raw")
@@ -118,6 +163,19 @@ func TestDamagedImagesSpareTheReplica(t *testing.T) {
 		}},
 		{name: "the ledger is lost with the end of a raw image", reproduce: loseLedger("forgotten", "raw")},
 		{name: "the ledger is lost with the end of a qcow2 image", reproduce: loseLedger("unknown", "qcow2")},
+		{name: "a start finds a rotten header", reproduce: rotHeader("head1", "vm", "start")},
+		{name: "a migration finds a rotten header", reproduce: rotHeader("head2", "migrate")},
+		{name: "a start finds rotten data", reproduce: rotData("data1", "vm", "start")},
+		{name: "a migration finds rotten data", reproduce: rotData("data2", "migrate")},
+		{name: "a backing file is cut short", reproduce: func(s *site) string {
+			u, base := userDisk{site: s, guest: "overlay", path: filepath.Join(s.dir, "overlay")}, s.writeFile("base", string(dataOf("overlay")))
+			u.runTool("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", base, u.path)
+			u.mustRun(s.A, "vm", "create", u.guest, "--memory", "32M", "--disk", "8M", "--disk", "format=qcow2,path="+u.path, "--protection", "restart")
+			s.must(lab.Eventually(s.t.Context(), defaultTimeout, func() error { return hasSynced(s.t.Context(), s.A, u.guest, 1) }))
+			s.must(halve(base))
+			u.mustRun(s.A, "migrate", u.guest)
+			return expectOnB(u, dataOf(u.guest))
+		}},
 		{name: "a start beside an outdated replica", reproduce: func(s *site) (problem string) {
 			u := create(s, "behind", ",format=raw")
 			s.restartAgent(s.B, func() {
@@ -133,14 +191,10 @@ func TestDamagedImagesSpareTheReplica(t *testing.T) {
 		}},
 		{name: "an edited image cannot be examined", reproduce: func(s *site) string {
 			u := create(s, "open", ",format=qcow2")
-			editor := exec.CommandContext(s.t.Context(), "qemu-io", u.path)
-			commands, inErr := editor.StdinPipe()
-			prompt, outErr := editor.StdoutPipe()
-			s.must(cmp.Or(inErr, outErr, editor.Start()))
-			_, err := prompt.Read(make([]byte, 1))
-			s.must(cmp.Or(err, halve(u.path))) // as if its tables were ahead of its data
+			closeEditor := u.openInEditor()
+			s.must(halve(u.path)) // as if its tables were ahead of its data
 			_, code := s.vmctl(s.A, "migrate", u.guest)
-			if s.must(cmp.Or(commands.Close(), editor.Wait())); code == 0 {
+			if closeEditor(); code == 0 {
 				return "the guest has left its edit behind"
 			}
 			return ""
@@ -158,6 +212,40 @@ func TestDamagedImagesSpareTheReplica(t *testing.T) {
 			u.mustRun(s.A, "migrate", u.guest)
 			u.mustRun(s.A, "pool", "add", "fast", "dir:"+pool.root+".copy")
 			return expectOnB(u, dataOf(u.guest))
+		}},
+	})
+}
+
+// openInEditor lets qemu-io hold the image open for writing.
+func (u userDisk) openInEditor() (closeEditor func()) {
+	editor := exec.CommandContext(u.t.Context(), "qemu-io", u.path)
+	commands, inErr := editor.StdinPipe()
+	prompt, outErr := editor.StdoutPipe()
+	u.must(cmp.Or(inErr, outErr, editor.Start()))
+	_, err := prompt.Read(make([]byte, 1))
+	u.must(err)
+	return func() { u.must(cmp.Or(commands.Close(), editor.Wait())) }
+}
+
+func TestDiskMoveLeavesNothingBehind(t *testing.T) {
+	expectRefusal := func(u userDisk, reason string) string {
+		if out, code := u.vmctl(u.A, "vm", "disk", "move", u.guest, "data", u.dir); code == 0 || !strings.Contains(out, reason) {
+			return "the move is not refused: " + out
+		}
+		return ""
+	}
+	runFaults(t, currentBinary, startStandalone, []fault{
+		{name: "an editor's writes", reproduce: func(s *site) string {
+			u := createWithData(s, "edited", ",format=raw")
+			defer u.openInEditor()()
+			return expectRefusal(u, "another program writes")
+		}},
+		{name: "internal snapshots", reproduce: func(s *site) string {
+			u := createWithData(s, "saved", ",format=qcow2")
+			u.runTool("qemu-img", "snapshot", "-c", "before", u.path)
+			problem := expectRefusal(u, "internal snapshots")
+			u.mustRun(s.A, "vm", "disk", "move", u.guest, "data", s.dir, "--force")
+			return problem
 		}},
 	})
 }

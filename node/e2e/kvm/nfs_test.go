@@ -156,9 +156,8 @@ func (s *site) checkReplicaOnNFS() {
 		if len(v.Disks) == 0 || !strings.Contains(v.Disks[0].Warning, "the file server "+nfsServer) {
 			return fmt.Errorf("no warning that both copies are on one server: %+v", v.Disks)
 		}
-		return nil
+		return lab.ReplicaSynced(v) // the site is not PROTECTED against that server's failure
 	})
-	s.awaitProtected()
 
 	s.expectWritingOn(s.B, "the owner loses its share", nas.disconnect(s.A))
 	s.expectBoots(2)

@@ -343,6 +343,7 @@ func (l *Ledger) BeginReplicaWrites() (tampered bool, err error) {
 // EndReplicaWrites records that a replica is idle, and stores its images' change times so that later
 // changes are detected. The images must be flushed, and no replication stream may be writing.
 func (l *Ledger) EndReplicaWrites() error {
+	_ = l.FlushImages() // only for their change times, which fdatasync leaves out; a lost one would look like an edit
 	return l.update(func() bool {
 		if l.State != receiving || l.promoted {
 			return false

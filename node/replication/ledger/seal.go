@@ -1,7 +1,9 @@
 package ledger
 
 import (
+	"cmp"
 	"fmt"
+	"strings"
 
 	"vmctl/vm/disk"
 
@@ -11,7 +13,7 @@ import (
 // ImageFingerprint identifies an image file and its last modification, to detect changes made
 // outside vmctl.
 type ImageFingerprint struct {
-	File    string `msgpack:"file"`    // inode and birth time; empty if the file is missing
+	File    string `msgpack:"file"`    // see disk.FileID; empty if the file is missing
 	Changed int64  `msgpack:"changed"` // ctime in nanoseconds, which no user can set; for a device, see deviceUnwritten
 }
 
@@ -29,13 +31,10 @@ func statSeal(path string) ImageFingerprint {
 		return ImageFingerprint{id, deviceUnwritten - disk.SectorsChanged(path)}
 	}
 	var info unix.Statx_t
-	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_BTIME|unix.STATX_CTIME, &info); err != nil {
+	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_CTIME, &info); err != nil {
 		return ImageFingerprint{}
 	}
-	if info.Mask&unix.STATX_BTIME == 0 {
-		info.Btime = unix.StatxTimestamp{}
-	}
-	return ImageFingerprint{fmt.Sprintf("%d %d.%09d", info.Ino, info.Btime.Sec, info.Btime.Nsec), info.Ctime.Sec*1e9 + int64(info.Ctime.Nsec)}
+	return ImageFingerprint{cmp.Or(disk.FileID(path), fmt.Sprint(info.Ino, " 0.000000000")), info.Ctime.Sec*1e9 + int64(info.Ctime.Nsec)}
 }
 
 // stat returns the combined identity and change time of all files of a disk.
@@ -53,7 +52,17 @@ func (l *Ledger) stat(disk string) ImageFingerprint {
 		_ = unix.Stat(path, &info) // a missing file differs from any other
 		seal.File += fmt.Sprintf(" %d %d", info.Ino, info.Mtim.Nano())
 	}
+	if e := l.disks[disk]; e != nil && e.Seal.File != seal.File {
+		e.upgradeFileID(l.opts.ImagePath(disk))
+	}
 	return seal
+}
+
+// upgradeFileID spares an image on Btrfs that release 0.3.0 has sealed from counting as another file.
+func (e *entry) upgradeFileID(path string) {
+	if old := disk.BirthID(path); old != "" && strings.HasPrefix(e.Seal.File, old) {
+		e.Seal.File = disk.FileID(path) + e.Seal.File[len(old):]
+	}
 }
 
 // seal marks the ledger idle and records the images' current fingerprints. The caller holds mu.
@@ -125,7 +134,11 @@ func (l *Ledger) IsImageAt(disk, path string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	e := l.disks[disk]
-	return e != nil && e.Seal.File == l.opts.Stat(path).File
+	if e == nil {
+		return false
+	}
+	e.upgradeFileID(path)
+	return e.Seal.File == l.opts.Stat(path).File
 }
 
 // noteEdit precedes the forgetting of a disk whose image was modified. The caller holds mu.
@@ -143,11 +156,11 @@ func (l *Ledger) noteEdit(disk string) {
 func (l *Ledger) ReplicatedSize(disk string) int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	known := l.BeforeEdit[disk]
+	known, now := l.BeforeEdit[disk], l.stat(disk)
 	if e := l.disks[disk]; e != nil && e.Size > 0 {
 		known = *e
 	}
-	if known.Seal.File != l.stat(disk).File {
+	if known.Seal.File != now.File {
 		return 0
 	}
 	return known.Size

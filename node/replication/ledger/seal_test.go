@@ -3,7 +3,24 @@ package ledger
 import (
 	"os"
 	"testing"
+
+	"vmctl/store/durable"
 )
+
+func TestChangeTimesAreDurableBeforeTheirSeal(t *testing.T) {
+	c, isSynced := newCopy(t), false
+	c.opts.Files.BeforeChange = func(change durable.FileChange) error {
+		isSynced = isSynced || change.Kind == durable.Sync && change.Path == c.file("d") && c.State == receiving
+		return nil
+	}
+	c.restart()
+	_, err := c.BeginReplicaWrites()
+	must(t, err)
+	c.bind()
+	if must(t, c.EndReplicaWrites()); !isSynced {
+		t.Error("the image was sealed without an fsync")
+	}
+}
 
 func TestEditsAreReportedUntilTheNextResync(t *testing.T) {
 	c := newCopy(t)

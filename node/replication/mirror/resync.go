@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -86,7 +87,9 @@ func (l *link) resyncWorker(sources *sources) {
 			err = l.resyncBatch(b, buf[:b.length], sources)
 		}
 		l.finishBatch(b, err, time.Since(began))
-		if err != nil && l.ctx.Err() == nil {
+		if errors.Is(err, ErrUnreadable) && l.r.State().Phase != InSync { // a bad sector stays, so the resync would never end
+			l.abort(err)
+		} else if err != nil && l.ctx.Err() == nil {
 			l.r.log.Warn("cannot compare a chunk with the replica; retrying", "disk", l.r.opts.Disks[b.disk].Name, "offset", b.off, "error", err)
 			wait.Sleep(l.ctx, sourceRetryDelay)
 		}
@@ -336,20 +339,30 @@ func newSources(disks []Disk) *sources {
 	return &sources{disks: disks, open: make([]LiveDiskReader, len(disks)), data: make([]sparse.Range, len(disks))}
 }
 
-// read fills buf from a disk, and opens the disk's reader if necessary. After a failed read, the
-// reader is reopened on next use. Canceling ctx interrupts the read.
+// ErrUnreadable ends a link because the owner's own disk has a read error.
+var ErrUnreadable = errors.New("cannot read the guest's disk")
+
+// readAttempts tells a read error from a QEMU that exits: it reports both by closing the connection, but accepts no new one then.
+const readAttempts = 4
+
+// read fills buf from a disk, and opens the disk's reader if necessary. Canceling ctx interrupts the read.
 func (s *sources) read(ctx context.Context, disk int, buf []byte, off int64) error {
-	source, err := s.get(ctx, disk)
-	if err != nil {
-		return fmt.Errorf("open the live disk %s for comparison: %w", s.disks[disk].Name, err)
+	for attempt := 1; ; attempt++ {
+		source, err := s.get(ctx, disk)
+		if err != nil {
+			return fmt.Errorf("open the live disk %s for comparison: %w", s.disks[disk].Name, err)
+		}
+		stop := context.AfterFunc(ctx, func() { s.drop(disk, source) })
+		_, err = source.ReadAt(buf, off)
+		if stop(); err == nil {
+			return nil
+		}
+		if s.drop(disk, source); ctx.Err() != nil {
+			return ctx.Err()
+		} else if attempt == readAttempts {
+			return fmt.Errorf("%w %s at %d: %v", ErrUnreadable, s.disks[disk].Name, off, err)
+		}
 	}
-	stop := context.AfterFunc(ctx, func() { s.drop(disk, source) })
-	defer stop()
-	if _, err := source.ReadAt(buf, off); err != nil {
-		s.drop(disk, source)
-		return fmt.Errorf("read the live disk %s at %d: %w", s.disks[disk].Name, off, err)
-	}
-	return nil
 }
 
 func (s *sources) get(ctx context.Context, disk int) (LiveDiskReader, error) {

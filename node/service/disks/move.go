@@ -177,6 +177,11 @@ func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
 		status.Warnings = []string{"the disk is there already"}
 		return status, relocation, nil
 	}
+	if from.Path != diskSpec.Path && !options.Force {
+		if err := g.RefuseIfInternalSnapshots(ctx, "move a disk of", diskSpec); err != nil {
+			return status, relocation, err
+		}
+	}
 	file := spec.Name + "-" + diskSpec.Name
 	if dir == g.Layout.DisksDir() {
 		file = diskSpec.Name

@@ -28,13 +28,20 @@ func (j *migrationJob) CopyDisks(ctx context.Context, progress func(migrate.Disk
 	if err := j.guest.RefuseIf(ctx, "copy", guest.DamagedImage); err != nil {
 		return err
 	}
-	return j.guest.Primary.ResyncStoppedGuest(ctx, func(now mirror.State) {
+	err := j.guest.Primary.ResyncStoppedGuest(ctx, func(now mirror.State) {
 		fraction := 1.0
 		if now.Total > now.SkippedHoleBytes {
 			fraction = 1 - float64(now.Dirty)/float64(now.Total-now.SkippedHoleBytes)
 		}
 		progress(migrate.DiskProgress{Fraction: fraction, RemainingSeconds: now.ResyncTimeLeft(time.Now()).Seconds()})
 	})
+	if err != nil && ctx.Err() == nil {
+		j.guest.SuspectImages()
+		if damage, _ := j.guest.ImageDamage(ctx); damage != "" && j.isReplicaCurrent(ctx) { // TransferStopped fails over to the replica
+			return nil
+		}
+	}
+	return err
 }
 
 // TransferStopped makes the destination the guest's owner, unless the guest has been started.

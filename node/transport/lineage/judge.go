@@ -1,7 +1,6 @@
 package lineage
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -11,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/ha/wire"
+	"vmctl/store/mounts"
 )
 
 // Standing is what a voter knows about its own state directory. Except for Trusted, it is also the code of a refusal.
@@ -60,7 +60,7 @@ func PlaceOf(path string) (p Place) {
 	if unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_BTIME, &stat) == nil && stat.Mask&unix.STATX_BTIME != 0 && stat.Btime.Sec != 0 {
 		p.File = strconv.FormatInt(stat.Btime.Sec, 10) + "." + strconv.Itoa(int(stat.Btime.Nsec))
 	}
-	p.Inode = inodeOf(path)
+	p.Inode = mounts.InodeOf(path)
 	p.Machine, p.Boot = readLine("/sys/class/dmi/id/product_uuid"), readLine("/proc/sys/kernel/random/boot_id")
 	devices, _ := filepath.Glob("/sys/class/net/*/device")
 	for _, device := range devices {
@@ -69,24 +69,6 @@ func PlaceOf(path string) (p Place) {
 		}
 	}
 	return p
-}
-
-// getGeneration is FS_IOC_GETVERSION.
-const getGeneration = unix.FS_IOC_GETFLAGS + ('v'-'f')<<8
-
-// inodeOf returns "" unless the file system tells a file from a later one with the same inode number.
-func inodeOf(path string) string {
-	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return ""
-	}
-	defer unix.Close(fd)
-	var stat unix.Stat_t
-	generation, err := unix.IoctlGetInt(fd, getGeneration)
-	if err != nil || generation == 0 || unix.Fstat(fd, &stat) != nil {
-		return ""
-	}
-	return fmt.Sprint(stat.Ino, ".", generation)
 }
 
 func readLine(path string) string {
