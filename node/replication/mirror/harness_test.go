@@ -29,11 +29,12 @@ func must(t testing.TB, err error) {
 
 // liveDisk is an in-memory guest disk that implements LiveDiskReader.
 type liveDisk struct {
-	mu    sync.Mutex
-	bytes []byte
-	slow  func() // called in the middle of a read
-	fail  error
-	reads *atomic.Int64 // counts the bytes read, if set
+	mu      sync.Mutex
+	bytes   []byte
+	slow    func() // called in the middle of a read
+	fail    error
+	missing error         // fails the opening
+	reads   *atomic.Int64 // counts the bytes read, if set
 }
 
 func (l *liveDisk) ReadAt(p []byte, off int64) (int, error) {
@@ -97,7 +98,7 @@ func newRig(t testing.TB, size int, change func(*Options)) *replicationFixture {
 		l := &liveDisk{bytes: bytes.Repeat([]byte{byte(17 * (i + 1)), 0, 1}, size)[:size]}
 		clear(l.bytes[size/2 : size*3/4])
 		g.live = append(g.live, l)
-		opts.Disks = append(opts.Disks, Disk{Name: name, Size: int64(size), OpenLiveDisk: func(context.Context) (LiveDiskReader, error) { return l, nil }})
+		opts.Disks = append(opts.Disks, Disk{Name: name, Size: int64(size), OpenLiveDisk: func(context.Context) (LiveDiskReader, error) { return l.open() }})
 		replica, err := undo.Open(filepath.Join(dir, name), int64(size))
 		must(t, err)
 		t.Cleanup(func() { replica.Close() })
@@ -307,4 +308,10 @@ func (l *liveDisk) BlockStatus(off, length int64) (extents []nbd.Extent, err err
 		l.slow()
 	}
 	return extents, l.fail
+}
+
+func (l *liveDisk) open() (LiveDiskReader, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l, l.missing
 }

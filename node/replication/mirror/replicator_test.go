@@ -249,18 +249,30 @@ func TestRecheckFindsWhatWentPastTheMirror(t *testing.T) {
 func TestFailingSourceIsTriedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRig(t, 4<<20, nil)
-		g.live[0].fail = errors.New("export is not there yet")
+		g.live[0].missing = errors.New("export is not there yet")
 		g.attach()
 		expectPhase(g, Resync)
 		time.Sleep(time.Second)
 		expectPhase(g, Resync)
 		g.live[0].mu.Lock()
-		g.live[0].fail = nil
+		g.live[0].missing = nil
 		g.live[0].mu.Unlock()
 		time.Sleep(time.Second)
 		expectPhase(g, InSync)
 		must(t, g.checkEqual())
 		g.stop()
+	})
+}
+
+func TestUnreadableSourceEndsTheResync(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newRig(t, 4<<20, nil)
+		g.live[0].fail = errors.New("bad sector")
+		c := g.attach()
+		time.Sleep(time.Second)
+		if g.stop(); !errors.Is(<-c.attachErr, ErrUnreadable) {
+			t.Error("the link has not ended with ErrUnreadable")
+		}
 	})
 }
 
