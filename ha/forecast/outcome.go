@@ -113,6 +113,8 @@ func (g subject) failOver() Outcome {
 	o := g.takeOver(StaysDown, g.whyNoDecision())
 	switch {
 	case o.Lost:
+	case !g.Run && g.site.host(g.Partner).Maintenance:
+		o.Reason = "it could be migrated from " + g.Partner + ", or started or cloned there after its maintenance"
 	case !g.Run:
 		o.Reason = "it could be started or cloned on " + g.Partner
 	case g.site.Mode == ha.ModeFence:

@@ -167,6 +167,8 @@ type PeerSnapshotCopyStatus struct {
 	// Created is set once this node has created the copy. It is not created again if the user removes
 	// it.
 	Created bool `msgpack:"made"`
+	// Installation identifies the host that has got the copy. One that has replaced it needs another.
+	Installation uint64 `msgpack:"installation,omitempty" json:",omitempty"`
 	// Remove is set if the copy must be removed as soon as that node is reachable.
 	Remove bool `msgpack:"remove,omitempty"`
 }

@@ -3,10 +3,39 @@
 package grown
 
 import (
+	"fmt"
 	"os"
 	"strings"
 	"testing"
 )
+
+// TestReplacedHostOfAPairGetsTheSnapshots includes a snapshot that its predecessor has taken.
+func TestReplacedHostOfAPairGetsTheSnapshots(t *testing.T) {
+	c := newLab(t, 2)
+	c.must(c.FormCluster(t.Context()))
+	c.applyLeaseFlag()
+	awaitCopies := func() {
+		t.Helper()
+		c.eventually(func() error {
+			all, err := c.A.API().Snapshots(t.Context(), "till")
+			if len(all) != 2 || len(all[0].Nodes) != 2 || len(all[1].Nodes) != 2 {
+				return fmt.Errorf("the snapshots are not on both hosts: %+v, %v", all, err)
+			}
+			return nil
+		})
+	}
+	c.run(c.B, "--node b vm create till --memory 32M --disk 8M --protection restart")
+	for _, command := range []string{"snapshot create till by-b", "migrate till", "snapshot create till by-a"} {
+		c.runSoon(c.A, command)
+	}
+	awaitCopies()
+	c.powerCut(c.B)
+	c.runSoon(c.A, "cluster remove b --confirm-off")
+	c.must(os.RemoveAll(c.B.StateDir()))
+	c.must(c.B.PowerOn(t.Context()))
+	c.must(c.B.JoinVia(t.Context(), c.A))
+	awaitCopies()
+}
 
 // TestReplaceAHost gives a dead host's name to a new one, which then decides a failover. The former host stays shut out.
 func TestReplaceAHost(t *testing.T) {

@@ -87,3 +87,25 @@ func TestAutostartAfterAShutdown(t *testing.T) {
 	c.must(c.A.PowerOn(t.Context()))
 	c.expectOutput(c.A, "events --vm till", "starts with its host")
 }
+
+// TestStoppedGuestsOfALostHost has their partner in maintenance, which must neither be removed with their last copies nor keep them down.
+func TestStoppedGuestsOfALostHost(t *testing.T) {
+	c := newCluster(t, 4)
+	for name, flag := range map[string]string{"base": "--template", "till": "--autostart"} {
+		c.run(c.A, "--node a vm create "+name+" --memory 32M --protection restart --replica-on b --disk 8M "+flag)
+		c.runSoon(c.A, "vm set "+name+" --replica-on=")
+	}
+	c.awaitStoppedReplica(c.B)
+	c.run(c.B, "node maintenance on")
+	c.lose(c.A)
+	c.expectRefusal(c.Node("c"), "cluster remove b", "it has the last copy of")
+	c.runSoon(c.B, "cluster set --reprotect-after 5s")
+	c.expectOutput(c.B, "events --vm till", "has not returned")
+	c.eventually(func() error {
+		base, err := c.B.API().VM(t.Context(), "base")
+		if base.Owner == c.A.Name || base.Redundancy == nil || !base.Redundancy.ReplicaCurrent {
+			return fmt.Errorf("the template has one copy: %+v, %v", base.Redundancy, err)
+		}
+		return nil
+	})
+}

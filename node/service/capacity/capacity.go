@@ -143,7 +143,7 @@ func (s *Service) CheckNodeAcceptsGuests(verb, name string) error {
 		return api.Errorf(api.Conflict, "%s %s: node %s is being shut down", verb, name, s.Node)
 	case record.Maintenance:
 		return api.Errorf(api.Conflict, "%s %s: node %s is in maintenance", verb, name, s.Node).
-			WithHint("To end maintenance, use `vmctl node maintenance off` on that node.")
+			WithHint("To end maintenance, use `vmctl node maintenance off` on that node. `vmctl migrate` moves a guest or template to another node.")
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 
 // Autostart starts this node's autostart guests, once per host boot. In maintenance mode it waits
 // until maintenance ends. bootID identifies the host boot, so restarting only the agent starts
-// nothing. Until ctx is done, it then starts the autostart guests of hosts that do not return.
+// nothing. Until ctx is done, it then takes care of the stopped guests of hosts that do not return.
 func (p *Power) Autostart(ctx context.Context, bootID string) {
 	if p.Self.HostRebooted(bootID) {
 		for p.Self.InMaintenance() && ctx.Err() == nil {
@@ -34,9 +34,16 @@ func (p *Power) Autostart(ctx context.Context, bootID string) {
 		p.Log.Warn("cannot record that autostart is complete; the next agent will repeat it", "error", err)
 	}
 	task.Every(ctx, lostHostInterval, func() {
-		for _, node := range p.Peers.Names() {
-			if p.topology.IsOverdue(node) && !p.Peers.Info(node).Maintenance && !p.Self.InMaintenance() {
+		owners := map[string]bool{}
+		for _, g := range p.Guests.ListInvolved() {
+			owners[g.OwnerName()] = true
+		}
+		delete(owners, p.Node)
+		for node := range owners {
+			isLost := p.Peers.IsExpelled(node) || p.topology.IsOverdue(node) && !p.Peers.Info(node).Maintenance
+			if isLost && !p.Self.IsDown() { // as in a failover, maintenance is no obstacle
 				p.autostartInPlaceOf(ctx, node)
+				p.reprotectStoppedGuestsOf(ctx, node)
 			}
 		}
 	})
@@ -48,8 +55,7 @@ const lostHostInterval = 5 * time.Second
 // autostartInPlaceOf takes over and starts the stopped guests that a lost host would have started at its next boot.
 func (p *Power) autostartInPlaceOf(ctx context.Context, node string) {
 	waiting := slices.DeleteFunc(p.Guests.ListInvolved(), func(g *guest.Guest) bool {
-		spec := g.Spec()
-		return !spec.Autostart || spec.Template || spec.Recovery.Home != node || g.OwnerName() != node || g.ShouldRun()
+		return !startsWith(g, node) || g.OwnerName() != node || g.ShouldRun()
 	})
 	for _, g := range inStartOrder(waiting) {
 		err := g.TakeOverIfStopped(ctx, "it has autostart, and that host has not returned")
@@ -60,6 +66,26 @@ func (p *Power) autostartInPlaceOf(ctx context.Context, node string) {
 			p.Journal.RecordThrottled(events.Warning, "start-failed", g.Name(), fmt.Sprintf("cannot autostart %s in place of node %s: %v", g.Name(), node, err))
 		}
 	}
+}
+
+// reprotectStoppedGuestsOf takes over a lost host's stopped guests if a third host could get their replicas. Only an owner makes one.
+func (p *Power) reprotectStoppedGuestsOf(ctx context.Context, node string) {
+	if !slices.ContainsFunc(p.Peers.Names(), p.Peers.IsReachable) {
+		return
+	}
+	for _, g := range p.Guests.ListInvolved() {
+		if g.OwnerName() != node || startsWith(g, node) || g.TakeoverNode(ctx) != p.Node {
+			continue
+		}
+		if err := g.TakeOverIfStopped(ctx, "it needs a new replica"); err != nil {
+			g.Log.Debug("cannot take the stopped guest over", "reason", err) // the status reports its single copy
+		}
+	}
+}
+
+func startsWith(g *guest.Guest, node string) bool {
+	spec := g.Spec()
+	return spec.Autostart && !spec.Template && spec.Recovery.Home == node
 }
 
 // autostart starts a guest of this node if it is to start with the given host.

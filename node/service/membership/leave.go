@@ -163,6 +163,7 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 	_, isMember := s.Peers.Members.Member(node)
 	isUp := slices.Contains(s.Peers.SyncAll(ctx), node) || s.Peers.Members.IsGrown() && s.Peers.IsReachable(node)
 	var owned, replicated []string
+	lastCopy := ""  // a guest whose only reachable copy is on that node
 	dependent := "" // a guest whose only lease may come from that node's third vote
 	for _, g := range s.Guests.List() {
 		p := g.State().Record().Placement
@@ -172,7 +173,9 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 		if p := g.State().Record().Placement; g.OwnerName() == node {
 			owned = append(owned, g.Name())
 		} else if p != nil && p.Partner == node && g.HasConfiguredProtection() {
-			replicated = append(replicated, g.Name())
+			if replicated = append(replicated, g.Name()); !g.IsOwner() && !s.Peers.IsReachable(g.OwnerName()) {
+				lastCopy = g.Name()
+			}
 		}
 	}
 	switch {
@@ -195,6 +198,9 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 	case isUp && dependent != "":
 		return api.Cluster{}, api.Errorf(api.Conflict, "%s: a node of %s is unreachable, so that guest may need this one's third vote", attempt, dependent).
 			WithHint("Wait until the guest is protected again, or first remove the unreachable node.")
+	case isUp && lastCopy != "":
+		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it has the last copy of %s, whose owner is unreachable", attempt, lastCopy).
+			WithHint("First move that guest to another node with `vmctl migrate %s --to NODE`.", lastCopy)
 	case !isUp && !confirmOff:
 		return api.Cluster{}, api.Errorf(api.Unsafe, "%s: it does not answer, and may still run guests", attempt).
 			WithHint("Make sure that the host is off and stays off, then give --confirm-off.")

@@ -51,8 +51,10 @@ func (s *Stores) syncToNode(ctx context.Context, name string, local []storedSnap
 	if err != nil {
 		return err
 	}
+	member, _ := s.Peers.Members.Member(name)
 	missing := slices.DeleteFunc(slices.Clone(local), func(k storedSnapshot) bool {
-		return copies[k.ID].Created || copies[k.ID].Remove || !s.needsCopy(k) || s.Peers.PartnerOf(k.VM) != name
+		c := copies[k.ID]
+		return c.Created && c.Installation >= member.Installation || c.Remove || !s.needsCopy(k) || s.Peers.PartnerOf(k.VM) != name
 	})
 	stale := slices.ContainsFunc(slices.Collect(maps.Values(copies)), func(c records.PeerSnapshotCopyStatus) bool { return c.Remove })
 	if len(missing) == 0 && !stale {
@@ -94,7 +96,7 @@ func (s *Stores) syncToNode(ctx context.Context, name string, local []storedSnap
 		if err != nil {
 			return fmt.Errorf("copy snapshot %s of %s to node %s: %w", snap.Name, snap.Spec.Name, name, err)
 		}
-		if err := s.markCopied(s.copyKey(snap.ID, name)); err != nil {
+		if err := s.markCopied(s.copyKey(snap.ID, name), member.Installation); err != nil {
 			return err
 		}
 		s.Log.Info("the partner has a copy of the snapshot", "vm", snap.Spec.Name, "snapshot", snap.Name, "node", name)
@@ -108,7 +110,7 @@ func (s *Stores) needsCopy(k storedSnapshot) bool {
 	if k.Replica && g != nil && !g.IsOwner() { // a snapshot of a replica is not copied to the owner, which has the guest itself
 		return false
 	}
-	isSource := k.Node == s.Node || g != nil && g.IsOwner() && s.hasAssignedPartners() // a new replica's node gets the older snapshots too
+	isSource := k.Node == s.Node || g != nil && g.IsOwner() // a new replica's node gets the older snapshots too
 	return isSource && !k.Passing && g != nil && g.Spec().Protection.Level != specs.ProtectNone
 }
 
@@ -123,7 +125,8 @@ func (s *Stores) copyRecords(node string) (copies map[string]records.PeerSnapsho
 				return err
 			}
 			if id, on, _ := strings.Cut(row.Key, "@"); on == node || on == "" && (!assigned || row.Value.Remove) {
-				copies[id], keys[id] = records.PeerSnapshotCopyStatus{Created: row.Value.Created, Remove: row.Value.Remove || copies[id].Remove}, row.Key
+				row.Value.Remove = row.Value.Remove || copies[id].Remove
+				copies[id], keys[id] = row.Value, row.Key
 			}
 		}
 		return nil
@@ -133,13 +136,13 @@ func (s *Stores) copyRecords(node string) (copies map[string]records.PeerSnapsho
 
 // markCopied records that another node has a copy of a snapshot. It leaves the record's Remove flag as
 // it is, because the user may have deleted the snapshot during the copy.
-func (s *Stores) markCopied(id string) error {
+func (s *Stores) markCopied(id string, installation uint64) error {
 	return s.db.Update(func(tx *store.Tx) error {
 		row, err := records.SnapshotCopies.Get(tx, id)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
 			return err
 		}
-		row.Value.Created = true
+		row.Value.Created, row.Value.Installation = true, installation
 		_, err = records.SnapshotCopies.Put(tx, id, row.Value)
 		return err
 	})

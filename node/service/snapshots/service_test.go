@@ -116,7 +116,7 @@ func TestRemovalDuringTheCopy(t *testing.T) {
 	s.syncMu.Lock()
 	h.Must(s.RemoveSnapshot(t.Context(), "web", "one"))
 	partner.Snapshot("web", "one", []byte("data"))
-	h.Must(s.markCopied(snap.ID))
+	h.Must(s.markCopied(snap.ID, 0))
 	s.syncMu.Unlock()
 
 	h.Must(s.syncCopies(t.Context()))
