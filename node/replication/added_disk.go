@@ -29,7 +29,7 @@ import (
 // copiedDisk is a disk that the guest is about to get, and of which the partner has a copy.
 type copiedDisk struct {
 	records.DiskSize
-	stamp string // identifies the content that was copied
+	checkUnwritten func() error // fails if the disk has changed since the copy began
 }
 
 // CopyAddedDisk copies a disk that newSpec adds to the partner, if that keeps the replica in sync. The copy counts until
@@ -38,7 +38,7 @@ func (s *Primary) CopyAddedDisk(ctx context.Context, newSpec specs.Spec, d specs
 	if !s.host.Peers.IsReachable(s.ReplicaNode()) || !s.host.Peers.Info(s.ReplicaNode()).KeepsWrites || !s.mayKeepInSync(ctx) {
 		return
 	}
-	stamp := s.guest.DiskFileChangeToken(d)
+	checkUnwritten := s.guest.WatchForWriters(d)
 	sizes, err := s.imageSizes(ctx, []specs.Disk{d})
 	if err == nil {
 		err = s.copyOffline(ctx, []specs.Disk{d}, sizes, nil, func(ctx context.Context, copier *mirror.Replicator) error {
@@ -63,7 +63,7 @@ func (s *Primary) CopyAddedDisk(ctx context.Context, newSpec specs.Spec, d specs
 		s.guest.Log.Info("cannot copy the new disk before the guest gets it", "disk", d.Name, "error", err)
 		return
 	}
-	s.copied.Store(&copiedDisk{sizes[0], stamp})
+	s.copied.Store(&copiedDisk{sizes[0], checkUnwritten})
 }
 
 // ForgetAddedDisk must be called when the addition of a disk has ended, whatever its result.
@@ -71,7 +71,7 @@ func (s *Primary) ForgetAddedDisk() { s.copied.Store(nil) }
 
 // copyOf returns the partner's copy of a disk that is being added, or nil if it has none or the disk has changed since.
 func (s *Primary) copyOf(d specs.Disk) *copiedDisk {
-	if c := s.copied.Load(); c != nil && c.Name == d.Name && c.stamp == s.guest.DiskFileChangeToken(d) {
+	if c := s.copied.Load(); c != nil && c.Name == d.Name && c.checkUnwritten() == nil {
 		return c
 	}
 	return nil

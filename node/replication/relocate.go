@@ -380,7 +380,7 @@ func (s *DiskRelocator) RelocateOffline(ctx context.Context, r DiskRelocation) e
 	s.copying.Store(true)
 	defer s.sweep()
 	defer s.copying.Store(false)
-	checkUnwritten := disk.WatchForWriters(s.guest.DiskFile(s.guest.Spec().Disks[r.Disk]).Path)
+	checkUnwritten := s.guest.WatchForWriters(s.guest.Spec().Disks[r.Disk])
 	check := func() error { return cmp.Or(checkStillStopped(s.guest.State()), checkUnwritten()) }
 	if err := check(); err != nil {
 		return err

@@ -187,6 +187,18 @@ func (g *Guest) DiskFileChangeToken(d specs.Disk) string {
 	return strings.Join(stamps, " ")
 }
 
+// WatchForWriters is disk.WatchForWriters for a disk's image and its data file. The spec need not have the disk yet.
+func (g *Guest) WatchForWriters(d specs.Disk) (check func() error) {
+	file := g.DiskFile(d)
+	needs, _ := disk.ResolveReferencedFiles(file.Path, file.Format, nil) // on error the disk cannot be copied either
+	check = disk.WatchForWriters(file.Path)
+	for _, path := range needs.Writable {
+		checkImage, checkData := check, disk.WatchForWriters(path)
+		check = func() error { return cmp.Or(checkImage(), checkData()) }
+	}
+	return check
+}
+
 // DeleteDiskFile deletes a disk file and its undo log, at once or when its pool is available again.
 func (g *Guest) DeleteDiskFile(path string) error {
 	_, err := g.host.Pools.Delete(context.Background(), path)

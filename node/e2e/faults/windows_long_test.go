@@ -92,7 +92,9 @@ func TestReplicaStaysEligible(t *testing.T) {
 				{"hot-plugged disk", g.command("vm", "disk", "add", g.guest, "8M")},
 				{"removed disk", g.whileStopped("vm", "disk", "rm", g.guest, "disk1", "--delete")},
 				{"added disk", g.whileStopped("vm", "disk", "add", g.guest, "4M")},
+				{"slow link", g.command("vm", "set", g.guest, "--resync-rate", "3M")}, // the copy takes seconds, like that of a real image
 				{"hot-plugged image", g.command("vm", "disk", "add", g.guest, withContent)},
+				{"fast link", g.command("vm", "set", g.guest, "--resync-rate", "0")},
 				{"added image", g.whileStopped("vm", "disk", "add", g.guest, withContent)},
 				{"restart of the agent", func() { s.must(errors.Join(s.A.KillAgent(), s.A.StartAgent(s.t.Context()))) }},
 				{"growth under the next agent", g.command("vm", "disk", "resize", g.guest, "disk0", "+8M")},
