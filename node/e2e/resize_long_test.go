@@ -97,7 +97,7 @@ func TestOwnerDiesWhileDisksGrow(t *testing.T) {
 // waitForDiskSizes waits until the guest's kernel sees disks of these sizes.
 func (b *testbed) waitForDiskSizes(sizes ...int64) {
 	b.t.Helper()
-	b.must(lab.Eventually(b.t.Context(), 20*time.Second, func() error {
+	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error { // the guest may be booting
 		seen, err := b.GuestDiskSizes(b.t.Context())
 		if err != nil {
 			return err
