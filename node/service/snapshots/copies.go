@@ -193,10 +193,22 @@ func (s *Stores) removeHere(ctx context.Context, snap storedSnapshot) (hasCopies
 		}
 	}
 	if snap.isOn(s.Node) {
-		if err := snap.store.Remove(ctx, snap.Key); err != nil {
+		if err := removeEveryRecord(ctx, snap); err != nil {
 			return false, err
 		}
 	}
 	s.needsPrune.Store(true)
 	return hasCopies, nil
+}
+
+// removeEveryRecord also removes the duplicates that listLocal hides.
+func removeEveryRecord(ctx context.Context, snap storedSnapshot) error {
+	err := snap.store.Remove(ctx, snap.Key)
+	others, _ := snap.store.List(ctx) // listLocal reports unreadable records
+	for _, other := range others {
+		if err == nil && other.ID == snap.ID {
+			err = snap.store.Remove(ctx, other.Key)
+		}
+	}
+	return err
 }

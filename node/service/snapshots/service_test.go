@@ -124,3 +124,15 @@ func TestRemovalDuringTheCopy(t *testing.T) {
 		t.Errorf("the removed snapshot %s has come back", left[0].Name)
 	}
 }
+
+func TestSnapshotThatHasArrivedTwice(t *testing.T) {
+	h := snapshotstest.NewHost(t)
+	h.AddGuest("web")
+	h.Snapshot("web", "one", []byte("data"))
+	h.Snapshot("web", "one", []byte("data"))
+	s := newService(h)
+	h.Must(s.RemoveSnapshot(t.Context(), "web", "one"))
+	if left, err := s.list(t.Context()); len(left) != 0 || err != nil {
+		t.Errorf("%d snapshots are left; error: %v", len(left), err)
+	}
+}

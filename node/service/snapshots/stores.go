@@ -60,8 +60,11 @@ func (s *Stores) listLocal(ctx context.Context) (*snapshot.Store, []storedSnapsh
 		s.Log.Warn("cannot read some snapshots", "error", err)
 	}
 	var all []storedSnapshot
+	isListed := map[string]bool{} // a fetch and another node's copy may have arrived at once
 	for _, snap := range list {
-		all = append(all, storedSnapshot{snap, store, []string{s.Node}})
+		if !isListed[snap.ID] {
+			all, isListed[snap.ID] = append(all, storedSnapshot{snap, store, []string{s.Node}}), true
+		}
 	}
 	return store, all, nil
 }
