@@ -83,6 +83,8 @@ type replicationFixture struct {
 	inSync   func(context.Context) error
 	degraded int
 	synced   int
+
+	reportsHoles bool // the peer does
 }
 
 var names = []string{"d0", "d1"}
@@ -220,7 +222,7 @@ func (g *replicationFixture) attachTo(play func(peer *wire.Conn)) *connection {
 		g.t.Error(err)
 	}
 	c.owner, c.peer = owner, &mutableStream{Conn: peer}
-	link, info := g.owner, ReplicaInfo{Replica: g.identity.ContentID(), SupportsHold: true, SupportsFlush: true}
+	link, info := g.owner, ReplicaInfo{Replica: g.identity.ContentID(), SupportsHold: true, SupportsFlush: true, SupportsHoles: g.reportsHoles}
 	go func() {
 		defer close(c.attachDone)
 		c.attachErr <- link.AttachStream(context.Background(), c.owner, info)

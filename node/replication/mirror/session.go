@@ -46,7 +46,7 @@ func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 	stop := context.AfterFunc(ctx, func() { stream.Close() })
 	defer stop()
 	s := &session{r: r, stream: stream, wake: make(chan struct{}, 1), hashes: make(chan HashRequest, 64), consistentRequests: make(chan consistentRequest, 4),
-		holes: make(chan HoleMapRequest, 4), proposals: make(chan *ledger.DataGenerationProposal, 1), syncWake: make(chan struct{}, 1)}
+		holes: make(chan HoleMapRequest, holeLookups), proposals: make(chan *ledger.DataGenerationProposal, 1), syncWake: make(chan struct{}, 1)}
 	s.backlog.init()
 	hello, err := receiveHello(stream)
 	if err == nil {

@@ -3,6 +3,7 @@ package mirror
 import (
 	"context"
 	"fmt"
+	"sync"
 	"time"
 
 	"vmctl/store/sparse"
@@ -14,8 +15,9 @@ import (
 // happens during a search, which link.requeues reveals, the search's result is ignored.
 
 const (
-	holeWindow = 1 << 30 // bytes covered by one HoleMapRequest
-	maxHoles   = 4096    // per HoleMapReply
+	holeWindow  = 1 << 30 // bytes covered by one HoleMapRequest
+	maxHoles    = 4096    // per HoleMapReply
+	holeLookups = 4       // in flight; a partner queues no more without delaying the guest's writes
 	// minHoleScanBytes is how many dirty bytes a range of holeWindow bytes must contain for a hole
 	// lookup to be worthwhile.
 	minHoleScanBytes = 4 << 20
@@ -24,9 +26,18 @@ const (
 // skipHoles clears the holes common to both hosts from the resync bitmap. It runs before the
 // comparison starts, so that the reported resync progress counts only data.
 func (l *link) skipHoles(sources *sources) {
+	var lookups sync.WaitGroup
+	for n := range int64(holeLookups) {
+		lookups.Go(func() { l.skipShareOfHoles(sources, n) })
+	}
+	lookups.Wait()
+	l.r.wakeCallbackLoop()
+}
+
+func (l *link) skipShareOfHoles(sources *sources, share int64) {
 	r := l.r
 	for disk, d := range r.opts.Disks {
-		for off := int64(0); off < d.Size && l.ctx.Err() == nil && l.peer.SupportsHoles; off += holeWindow {
+		for off := share * holeWindow; off < d.Size && l.ctx.Err() == nil && l.peer.SupportsHoles; off += holeLookups * holeWindow {
 			r.mu.Lock()
 			pending, requeues := r.bitmap.dirtyBytesIn(disk, off, holeWindow), l.requeues
 			r.mu.Unlock()
@@ -43,7 +54,6 @@ func (l *link) skipHoles(sources *sources) {
 			r.mu.Unlock()
 		}
 	}
-	r.wakeCallbackLoop()
 }
 
 // commonHoles returns the complete chunks that are holes on both hosts, within holeWindow bytes
