@@ -176,7 +176,7 @@ func losePostcopyMemory(t *testing.T, fault func(*testbed)) *testbed {
 	if err := <-moved; err == nil {
 		t.Error("the migration succeeded although the guest's memory was lost")
 	}
-	b.must(lab.Eventually(t.Context(), 100*time.Second, func() error {
+	b.must(lab.Eventually(t.Context(), 3*time.Minute, func() error { // a minute for the source, and then a boot
 		v, err := b.B.GetTestGuest(t.Context())
 		if status, _, lastSeen := b.recorder.LastGuestStatus(); err == nil && (status.Token == b.initial.Token || !lastSeen.After(since) || v.Arriving != nil) {
 			err = fmt.Errorf("it has not booted: %+v, %s", status, v.State)
