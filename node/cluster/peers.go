@@ -150,6 +150,12 @@ func (p *Peers) AgentStarted() time.Time { return p.Presence.started }
 // Silence returns for how long a node has been unreachable, or 0.
 func (p *Peers) Silence(node string) time.Duration { return p.Presence.Silence(node) }
 
+// InstallationOf returns a number that rises whenever a new host takes the node's name.
+func (p *Peers) InstallationOf(node string) uint64 {
+	member, _ := p.Members.Member(node)
+	return member.Installation
+}
+
 // Info returns what another node last advertised. It is empty before the first sync.
 func (p *Peers) Info(node string) NodeInfo {
 	info, _ := p.Syncer.PeerInfo(node)

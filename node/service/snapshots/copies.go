@@ -51,10 +51,10 @@ func (s *Stores) syncToNode(ctx context.Context, name string, local []storedSnap
 	if err != nil {
 		return err
 	}
-	member, _ := s.Peers.Members.Member(name)
+	installation := s.Peers.InstallationOf(name)
 	missing := slices.DeleteFunc(slices.Clone(local), func(k storedSnapshot) bool {
 		c := copies[k.ID]
-		return c.Created && c.Installation >= member.Installation || c.Remove || !s.needsCopy(k) || s.Peers.PartnerOf(k.VM) != name
+		return c.Created && c.Installation >= installation || c.Remove || !s.needsCopy(k) || s.Peers.PartnerOf(k.VM) != name
 	})
 	stale := slices.ContainsFunc(slices.Collect(maps.Values(copies)), func(c records.PeerSnapshotCopyStatus) bool { return c.Remove })
 	if len(missing) == 0 && !stale {
@@ -96,7 +96,7 @@ func (s *Stores) syncToNode(ctx context.Context, name string, local []storedSnap
 		if err != nil {
 			return fmt.Errorf("copy snapshot %s of %s to node %s: %w", snap.Name, snap.Spec.Name, name, err)
 		}
-		if err := s.markCopied(s.copyKey(snap.ID, name), member.Installation); err != nil {
+		if err := s.markCopied(s.copyKey(snap.ID, name), installation); err != nil {
 			return err
 		}
 		s.Log.Info("the partner has a copy of the snapshot", "vm", snap.Spec.Name, "snapshot", snap.Name, "node", name)
