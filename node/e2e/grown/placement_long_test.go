@@ -4,8 +4,12 @@ package grown
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
+
+	"vmctl/node/api"
+	"vmctl/packaging/lab"
 )
 
 // TestPlacementHolds follows two guests through a new rule, a drain with replicas and a shutdown.
@@ -58,5 +62,43 @@ func TestPlacementHolds(t *testing.T) {
 		if out := c.run(c.A, "vm show "+name); !strings.Contains(out, "synced") {
 			t.Errorf("%s is not protected:\n%s", name, out)
 		}
+	}
+}
+
+// TestRestoreOfAPinnedGuest restores a guest while the host that its replica is pinned to cannot have that replica.
+func TestRestoreOfAPinnedGuest(t *testing.T) {
+	c := newCluster(t, 3)
+	c.run(c.A, "--node a vm create one --replica-on b --memory 32M --disk size=16M --protection restart")
+	c.run(c.A, "backup target add nas dir:"+t.TempDir())
+	c.run(c.A, "backup run one")
+	restore := func(h *lab.Host, name string) {
+		c.runSoon(h, "backup restore one --instant --start --as "+name)
+		var v api.VM
+		c.eventually(func() (err error) {
+			if v, err = h.API().VM(t.Context(), name); err == nil && v.Filling != nil {
+				return fmt.Errorf("%s is still being restored", name)
+			}
+			if jobs, _ := h.API().Jobs(t.Context()); len(jobs) > 0 {
+				return fmt.Errorf("jobs remain: %+v", jobs)
+			}
+			return err
+		})
+		if v, err := h.API().VM(t.Context(), name); err != nil || v.Protection.Level != "restart" {
+			t.Errorf("%s has the protection %q (%v), want restart", name, v.Protection.Level, err)
+		}
+	}
+	restore(c.B, "on-that-host")
+	c.powerCut(c.B)
+	c.eventually(func() error {
+		if view, err := c.A.API().Cluster(t.Context()); err != nil || !slices.ContainsFunc(view.Members, func(m api.Member) bool { return !m.Reachable }) {
+			return fmt.Errorf("a has not noticed the failure of b (%v)", err)
+		}
+		return nil
+	})
+	restore(c.A, "without-that-host")
+	work, err := api.BackupClient{Client: c.A.API()}.Restore(t.Context(), "one", api.BackupRestoreOptions{As: "plain"},
+		func(api.BackupProgress) error { return nil })
+	if err != nil || !strings.Contains(fmt.Sprint(work.Warnings), "replica_on b") {
+		t.Errorf("a plain restore has the warnings %q (%v), want one about replica_on", work.Warnings, err)
 	}
 }

@@ -264,6 +264,10 @@ func streamDisks(ctx context.Context, g *guest.Guest, m *state.Machine) error {
 	return nil
 }
 
+// protectAttempts limits how often, a second apart, a restored guest asks for its protection while a node is unreachable.
+// The cluster needs some seconds to work without that node.
+const protectAttempts = 60
+
 // restoreProtection gives the guest the protection level and crash policy that it had when it was
 // backed up.
 func (ir *InstantRestorer) restoreProtection(ctx context.Context, g *guest.Guest, from records.InstantRestore) {
@@ -271,6 +275,32 @@ func (ir *InstantRestorer) restoreProtection(ctx context.Context, g *guest.Guest
 	if level == specs.ProtectNone || level == "" {
 		return
 	}
+	err := ir.protect(ctx, g, from)
+	for n := 1; err != nil && n < protectAttempts && len(ir.Peers.Reachable()) < len(ir.Peers.Names()) && wait.Sleep(ctx, time.Second); n++ {
+		err = ir.protect(ctx, g, from)
+	}
+	if err != nil && ctx.Err() == nil {
+		text := fmt.Sprintf("the disks of %s are restored, but its protection %s could not be re-enabled: %s", g.Name(), level, oneLine(err))
+		ir.Journal.Record(events.Warning, "guest-unprotected", g.Name(), text)
+	}
+}
+
+// protect prefers a replica on any node to none. The node that the backup names may be this one, dead, or at another site.
+func (ir *InstantRestorer) protect(ctx context.Context, g *guest.Guest, from records.InstantRestore) error {
+	pinned, refusal := from.Protection.ReplicaOn, ir.applyProtection(ctx, g, from)
+	if refusal == nil || pinned == "" {
+		return refusal
+	}
+	from.Protection.ReplicaOn = ""
+	if err := ir.applyProtection(ctx, g, from); err != nil {
+		return err
+	}
+	text := fmt.Sprintf("%s is protected again, but without its replica_on %s: %s", g.Name(), pinned, oneLine(refusal))
+	ir.Journal.Record(events.Warning, "guest-changed", g.Name(), text)
+	return nil
+}
+
+func (ir *InstantRestorer) applyProtection(ctx context.Context, g *guest.Guest, from records.InstantRestore) error {
 	wanted := map[string]any{"protection": from.Protection}
 	if from.OnCrash != "" {
 		wanted["restart"] = map[string]string{"on_crash": from.OnCrash}
@@ -279,8 +309,5 @@ func (ir *InstantRestorer) restoreProtection(ctx context.Context, g *guest.Guest
 	if err == nil {
 		_, err = ir.editor.Change(ctx, g.ID, change, false)
 	}
-	if err != nil && ctx.Err() == nil {
-		text := fmt.Sprintf("the disks of %s are restored, but its protection %s could not be re-enabled: %s", g.Name(), level, oneLine(err))
-		ir.Journal.Record(events.Warning, "guest-unprotected", g.Name(), text)
-	}
+	return err
 }

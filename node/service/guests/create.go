@@ -96,7 +96,7 @@ type creation struct {
 	images        vm.SourceImages
 	guest         *guest.Guest
 	usedFiles     []string // the disks of all other guests
-	specWarnings  []string // from prepare
+	specWarnings  []string // from claim and prepare
 	warnings      []string // from the later steps
 }
 
@@ -160,7 +160,11 @@ func (c *Creator) claim(ctx context.Context, n *creation) (host vm.Host, unclaim
 		cancel()
 	}
 	host, n.warnNoKVM = c.hardware.For(ctx, n.spec)
+	pinned := n.spec.Protection.ReplicaOn
 	n.spec, unclaim, err = c.topology.Current().ClaimNewGuest(ctx, topology.NewGuest{Spec: n.spec, Host: host, IsCopy: !n.fresh, Force: n.force})
+	if n.spec.Protection.ReplicaOn != pinned {
+		n.specWarnings = []string{fmt.Sprintf("%s does not keep replica_on %s, so vmctl chooses the node of its replica", n.spec.Name, pinned)}
+	}
 	return c.hardware.WithPartner(host, n.spec.UUID), unclaim, err
 }
 
@@ -178,7 +182,7 @@ func (c *Creator) prepare(ctx context.Context, n *creation, host vm.Host) (err e
 	if n.spec, defaultNotes, err = c.complete(n.spec, host, n.fresh); err != nil {
 		return err
 	}
-	n.specWarnings = slices.Concat(defaultNotes, poolNotes, deviceNotes)
+	n.specWarnings = slices.Concat(n.specWarnings, defaultNotes, poolNotes, deviceNotes)
 	if err := c.hardware.DryRun.Check(ctx, n.spec); err != nil {
 		return api.Errorf(api.Usage, "create %s: %v", n.spec.Name, err).WithHint("To see what this host lacks, use `vmctl doctor`.")
 	}

@@ -31,7 +31,7 @@ func (t *grown) ClaimNewGuest(ctx context.Context, n NewGuest) (_ specs.Spec, re
 	}
 	tentative := spec
 	if n.IsCopy {
-		if !slices.Contains(t.Peers.Names(), spec.Protection.ReplicaOn) { // a backup may come from another node or site
+		if !slices.Contains(t.Peers.Reachable(), spec.Protection.ReplicaOn) { // a backup may name this node, a dead one or one at another site
 			spec.Protection.ReplicaOn = ""
 		}
 		tentative, _ = t.storage.DropUnknownPools(spec)
