@@ -107,6 +107,11 @@ case " $* " in *" -uuid "*) set -- "$@" -name debug-threads=on -msg timestamp=on
 exec QEMU "$@"
 `
 
+// cachedProbes is a line of tracingQEMUScript that asks QEMU for each list of its capabilities only once.
+const cachedProbes = `case "$*" in *[\ =]help|--version|"-machine none -accel tcg "*) answer="DIR/bin/answer$1$2"
+  [ -e "$answer" ] || { QEMU "$@" >"$answer.$$" && mv "$answer.$$" "$answer"; }; exec cat "$answer";; esac
+`
+
 // traceDir returns the directory that holds the traces of the host's QEMUs and the wrapper script.
 func (h *Host) traceDir() string { return h.dir + ".qemu" }
 
@@ -124,6 +129,9 @@ func (h *Host) installQEMU() error {
 	script := tracingQEMUScript
 	if h.lab.TraceSerial {
 		script = strings.Replace(script, ";; esac", traceSerialOptions+";; esac", 1)
+	}
+	if h.lab.CacheProbes {
+		script = strings.Replace(script, "exec QEMU", cachedProbes+"exec QEMU", 1)
 	}
 	script = strings.NewReplacer("QEMU", qemu, "DIR", h.traceDir()).Replace(script)
 	return errors.Join(os.MkdirAll(filepath.Dir(h.DefaultQEMUPath()), 0o755),

@@ -30,11 +30,13 @@ var hostAddrs = map[string]string{"a": "10.77.0.11", "b": "10.77.0.12", "w": "10
 // Lab is a simulated cluster for end-to-end tests: the hosts a and b and the witness w, connected
 // by a bridge called the switch.
 type Lab struct {
-	ID            string
-	Dir           string // root of the lab's files on disk
-	VmctlPath     string // path of vmctl
-	Accel         string // the hosts' accelerator; "" means tcg
-	TraceSerial   bool   // record the guests' serial output for Host.SerialTraces; set it before the hosts start
+	ID          string
+	Dir         string // root of the lab's files on disk
+	VmctlPath   string // path of vmctl
+	Accel       string // the hosts' accelerator; "" means tcg
+	TraceSerial bool   // record the guests' serial output for Host.SerialTraces; set it before the hosts start
+	// CacheProbes saves a restarted agent the five QEMU processes that list its capabilities.
+	CacheProbes   bool
 	A, B, Witness *Host
 	Log           func(format string, args ...any)
 

@@ -18,7 +18,7 @@
 _start:	xor %ax, %ax
 	mov %ax, %ds
 	mov %ax, %ss
-	mov $0x7c00, %sp
+	mov $0x7000, %sp	# under emulation, a write to a page with code is slow
 	sti
 scan:	addl $STRIDE, sector
 	mov sector, %ebp
