@@ -95,6 +95,7 @@ var formerFailures = []string{
 	"2/disk-move-replica/dead-a/a:node:send:records.OpenReplicaRequest@b:1",
 	"2/disk-move-replica/kill-b/b:node:remove:state/guests/_/replica:1",
 	"2/clone-elsewhere/dead-b/b:node:commit:state.Guest.UpdateLocalStateIf:2",
+	"2/clone-elsewhere/dead-b/b:node:commit:state.Guest.UpdateLocalStateIf:5",
 	"2/disk-remove-stopped/cut-ab/b:node:sync:state/guests/_/disks/data.raw:1",
 	"2/unprotect/cut-ab/tidied",
 }

@@ -43,9 +43,16 @@ func (c *Cloner) deliver(ctx context.Context, uuid string, op operation.Record, 
 	work.Warnings = append(slices.DeleteFunc(work.Warnings, isAboutPlacement), warnings...)
 	limited, cancel := context.WithTimeout(ctx, 2*guest.StartTimeout)
 	defer cancel()
-	if err := g.Await(limited, func(now *state.State) bool { return !now.Record().Operations.Has(op.Is) }); err != nil {
+	isBack := false // then only this command can end the operation
+	if err := g.Await(limited, func(now *state.State) bool {
+		isBack = now.IsOwner() && now.Epoch() > 1 && now.PendingFailover() == nil
+		return isBack || !now.Record().Operations.Has(op.Is)
+	}); err != nil {
 		return api.Errorf(api.Unreachable, "%s is on node %s, which has not confirmed the end of the cloning", op.Name, op.Destination).
 			WithHint("See `vmctl job ls`.")
+	}
+	if isBack {
+		return c.undoDelivery(context.WithoutCancel(ctx), g, op, api.Errorf(api.Unreachable, "that node has failed"))
 	}
 	if !op.Starts || op.Resume != nil {
 		return nil
@@ -77,7 +84,7 @@ func (c *Cloner) undoDelivery(ctx context.Context, g *guest.Guest, op operation.
 		return api.Errorf(refusal.Code, "create %s on node %s: %s", op.Name, op.Destination, refusal.Message).WithHint("The clone has been removed.")
 	}
 	made := "cloned"
-	if c.startIfTakenBack(ctx, g, op) {
+	if c.startIfTakenBack(ctx, g, op) || g.ShouldRun() {
 		made = "cloned and started"
 	}
 	return api.Errorf(refusal.Code, "%s was %s on node %s, but cannot move to node %s: %s", op.Name, made, c.Node, op.Destination, refusal.Message).
