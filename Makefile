@@ -222,11 +222,11 @@ test-devices: guest
 	$(GOTEST) -tags long ./node/e2e/kvm -kvm.devices
 
 # Cloud images: Debian with cloud-init, built once from its packages, which takes some minutes.
-# Under emulation, each boot takes one or two minutes.
+# Under emulation, each boot takes minutes.
 .PHONY: test-cloud
 test-cloud: PACKAGES += mtools fdisk isolinux syslinux-common debian-installer-12-netboot-amd64
 test-cloud: deps
-	$(GOTEST) -tags long -v ./node/e2e/cloud | grep -v '^=== '
+	$(GOTEST) -tags long -v -timeout 2h ./node/e2e/cloud | grep --line-buffered -v '^=== '
 
 # The Ansible collection creates a cluster and a guest in the lab, and then runs again.
 .PHONY: test-ansible
