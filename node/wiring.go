@@ -350,7 +350,7 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 	p.targets = backup.NewTargets(n.base, p.repos, p.storage, p.status, p.remover)
 	maintainer := backup.NewMaintainer(p.targets)
 	runner := backup.NewRunner(p.targets, maintainer, snaps, b.Jobs)
-	instant := backup.NewInstantRestorer(n.base, p.repos, cloner, p.editor, p.power, p.remover)
+	instant := backup.NewInstantRestorer(n.base, p.repos, cloner, p.editor, p.power, p.remover, p.host.QEMU)
 	restorer := backup.NewRestorer(p.targets, instant, n.restorer, cloner, n.hardware, p.power)
 	tester := backup.NewTester(p.targets, cloner, p.power, p.remover, p.host.budget, b.Jobs)
 	b.Backups = backupAPI{p.targets, maintainer, runner, restorer, tester}

@@ -9,6 +9,8 @@ import (
 	"vmctl/vm/specs"
 )
 
+const seccompOptions = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
+
 // StartOptions selects how QEMU is started for one run of a guest.
 type StartOptions struct {
 	// Incoming makes QEMU wait for a device state (migrate-incoming). The guest then stays paused
@@ -71,7 +73,7 @@ func Cmdline(s specs.Spec, l Layout, h Host, options StartOptions) []string {
 		"-uuid", s.UUID,
 		"-nodefaults", "-no-user-config",
 		"-vga", "none", "-display", "none",
-		"-sandbox", "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny",
+		"-sandbox", seccompOptions,
 		"-machine", s.Machine + ",memory-backend=ram,suppress-vmdesc=on",
 		"-accel", accelArgument(s.Accel),
 		"-cpu", cpuArgument(s, h),

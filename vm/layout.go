@@ -101,6 +101,8 @@ func (l Layout) TPMStateDir() TPMDir { return TPMDir(filepath.Join(l.State, "tpm
 // from a backup, while the guest already runs (instant restore).
 func (l Layout) InstantRestoreNBDSocket() string { return filepath.Join(l.Runtime, "base.sock") }
 
+func (l Layout) offlineStreamQMPSocket() string { return filepath.Join(l.Runtime, "fill.sock") }
+
 // OutputBufferSockets returns the paths of a NIC's output buffering sockets. QEMU writes outgoing
 // frames to fromQEMU and reads released frames from toQEMU.
 func (l Layout) OutputBufferSockets(nicNumber int) (fromQEMU, toQEMU string) {

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -34,12 +35,56 @@ func TestInstantRestoreOverAPowerCut(t *testing.T) {
 	instantRestore(t, func(h *lab.Host) error { return errors.Join(h.PowerCut(t.Context()), h.PowerOn(t.Context())) }, true)
 }
 
-// instantRestore runs an instant restore and interrupts it with cut. boots tells whether the
-// interruption reboots the guest.
-func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
+// TestInstantRestoreOfAStoppedGuest stops a guest while its disks are streamed. It must start again without waiting for them,
+// and must become protected while it is stopped, also after a crash of the agent.
+func TestInstantRestoreOfAStoppedGuest(t *testing.T) {
+	b, image, _ := backUpLargeGuest(t)
+	vmctl := func(args ...string) {
+		t.Helper()
+		_, err := b.A.RunVmctl(t.Context(), append(args, lab.GuestName)...)
+		b.must(err)
+	}
+	await := func(what string, isReached func(api.VM) bool) api.VM {
+		t.Helper()
+		v, err := b.A.WaitForGuestState(t.Context(), 3*time.Minute, func(v api.VM) error {
+			if !isReached(v) {
+				return fmt.Errorf("no %s: %s, streaming %+v", what, v.State, v.Filling)
+			}
+			return nil
+		})
+		b.must(err)
+		return v
+	}
+	killAndAwaitProgress := func() {
+		t.Helper()
+		vmctl("vm", "kill")
+		before := await("unfinished restore", func(v api.VM) bool { return v.Filling != nil })
+		await("progress", func(v api.VM) bool { return v.Filling != nil && v.Filling.Progress > before.Filling.Progress })
+	}
+	for range 2 { // the second removal interrupts the stream
+		vmctl("vm", "rm", "--force")
+		b.recorder.ExpectSnapshotRestore()
+		vmctl("backup", "restore", "--instant")
+		killAndAwaitProgress()
+	}
+	vmctl("vm", "start")
+	killAndAwaitProgress()
+	b.must(errors.Join(b.A.KillAgent(), b.A.StartAgent(t.Context())))
+	v := await("replica", func(v api.VM) bool {
+		return v.Filling == nil && v.State == "stopped" && v.Protection.Level == "resume" && v.Redundancy != nil && v.Redundancy.ReplicaCurrent
+	})
+	const unwritten = "driver=raw,offset=16M,file.driver=%s,file.file.filename=%s" // the guest writes to the disk's start
+	compare := exec.Command("qemu-img", "compare", "-U", "--image-opts", fmt.Sprintf(unwritten, "raw", image), fmt.Sprintf(unwritten, "qcow2", v.Disks[1].Path))
+	if out, err := compare.CombinedOutput(); err != nil {
+		t.Errorf("compare the restored disk with its image: %v: %s", err, out)
+	}
+}
+
+// backUpLargeGuest backs a guest up whose second disk is a copy of image, into the directory target.
+func backUpLargeGuest(t *testing.T) (_ *testbed, image, target string) {
 	// No part of the image is entirely empty, so streaming takes several seconds to reach the data
 	// at its end.
-	image := filepath.Join(t.TempDir(), "large.raw")
+	image = filepath.Join(t.TempDir(), "large.raw")
 	file, err := os.Create(image)
 	if err != nil {
 		t.Fatal(err)
@@ -55,13 +100,20 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 		t.Fatal(err)
 	}
 	b := newTestbed(t, "--protection", "resume", "--disk", "image="+image+",format=qcow2")
-	target := filepath.Join(t.TempDir(), "nas")
+	target = filepath.Join(t.TempDir(), "nas")
 	b.must(os.Mkdir(target, 0o700))
 	_, err = b.A.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
 	b.must(err)
 	b.waitForSteps(20)
 	b.runBackup(b.A, "--no-memory")
-	_, err = b.A.RunVmctl(t.Context(), "backup", "restore", lab.GuestName, "--instant")
+	return b, image, target
+}
+
+// instantRestore runs an instant restore and interrupts it with cut. boots tells whether the
+// interruption reboots the guest.
+func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
+	b, _, target := backUpLargeGuest(t)
+	_, err := b.A.RunVmctl(t.Context(), "backup", "restore", lab.GuestName, "--instant")
 	if err == nil || !strings.Contains(err.Error(), "the guest still exists") {
 		t.Errorf("instant restore of an existing guest: got %v, want a refusal", err)
 	}

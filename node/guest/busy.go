@@ -39,7 +39,20 @@ func (g *Guest) LockStepInBackground(ctx context.Context) error {
 // then lifts the block. That function calls onSynced before it does so. It is nil if the guest is not stopped, or is busy.
 // The caller must hold the step lock during this call, but not during the resync.
 func (g *Guest) BeginBackgroundResync(ctx context.Context, onSynced func() error) (run func() error) {
-	ctx, op := g.TryAdmitInBackground(ctx, operation.Record{Kind: operation.Resync})
+	return g.BeginOfflineWork(ctx, operation.Resync, func(ctx context.Context) error {
+		if err := DamagedImage(ctx, g, "copy"); err != nil {
+			return err
+		}
+		if err := g.Primary.ResyncStoppedGuest(ctx, func(mirror.State) {}); err != nil {
+			return cmp.Or(ctx.Err(), err)
+		}
+		return onSynced()
+	})
+}
+
+// BeginOfflineWork is like BeginBackgroundResync, for any background work on the disks of a stopped guest.
+func (g *Guest) BeginOfflineWork(ctx context.Context, kind operation.Kind, work func(context.Context) error) (run func() error) {
+	ctx, op := g.TryAdmitInBackground(ctx, operation.Record{Kind: kind})
 	if op == nil {
 		return nil
 	}
@@ -50,13 +63,7 @@ func (g *Guest) BeginBackgroundResync(ctx context.Context, onSynced func() error
 	return func() error {
 		defer op.End()
 		defer g.EndOfflineMigration()
-		if err := DamagedImage(ctx, g, "copy"); err != nil {
-			return err
-		}
-		if err := g.Primary.ResyncStoppedGuest(ctx, func(mirror.State) {}); err != nil {
-			return cmp.Or(ctx.Err(), err)
-		}
-		return onSynced()
+		return work(ctx)
 	}
 }
 

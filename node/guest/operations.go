@@ -197,8 +197,6 @@ func (o *Operation) isActive() bool {
 func (g *Guest) errInTheWay(attempt string, kind operation.Kind, holder operation.Holder) error {
 	refusal := g.refusal(attempt, "%s", holder.Obstacle(kind))
 	switch now := g.State(); {
-	case holder.Kind == operation.InstantRestore && !now.ShouldRun():
-		return refusal.WithHint("The disks are streamed only while the guest runs: start it with `vmctl vm start %s`.", g.Name())
 	case holder.Kind == operation.InstantRestore:
 		return refusal.WithHint("Try again when they are complete; `vmctl vm show %s` shows the progress.", g.Name())
 	case holder.IsUnattended && now.FailureReason() != "":

@@ -58,6 +58,7 @@ var rules = map[Kind]rule{
 	Remove:          {0, All, brief, "removal", "it is being removed"},
 	ReturnDisk:      {Disks, 0, background, "return of disk {disk}", "disk {disk} is being copied back to its file"},
 	Resync:          {All, 0, background, "resync", "its replica is being resynced"},
+	OfflineStream:   {Power, 0, background, "instant restore", "its disks are being streamed"},
 	Create:          {noun: "creation", doing: "it is being created"},
 	Clone:           {noun: "cloning", doing: "it is being cloned"},
 	Import:          {noun: "import", doing: "it is being imported"},

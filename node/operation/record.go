@@ -44,6 +44,7 @@ const (
 	Snapshot        Kind = "snapshot"
 	MoveReplicaDisk Kind = "move-replica-disk" // to another pool of its host
 	MovePool        Kind = "move-pool"         // of the pool that holds its disks, which is stored with the pool
+	OfflineStream   Kind = "offline-stream"    // a part of the instant restore of a stopped guest
 	ReturnDisk      Kind = "return-disk"       // to the file that the user has supplied
 	Resync          Kind = "resync"            // of a stopped guest's replica
 )

@@ -100,6 +100,9 @@ func (s *site) stage(ctx context.Context, op operation) (_ *call, before, change
 	if runs && !c.captured.to.IsZero() { // a return to the captured state must be visible
 		err = s.awaitWrites(ctx, c.captured.to, 3, sweptGuest)
 	}
+	if err == nil && op.lead != nil {
+		err = op.lead(ctx, c)
+	}
 	changes = facts{}
 	for key, value := range v.facts {
 		if property, found := strings.CutPrefix(key, sweptGuest+"/"); found && op.copies && !isPlacement(key) {

@@ -23,6 +23,7 @@ type operation struct {
 	copies  bool   // the new guest has the settings and the data of the old one
 	content content
 	prepare []step // precede the request, and are not interrupted in the sweep
+	lead    step   // precedes the request as well, but the site does not come to rest after it
 	request step
 	changes func(*call) facts
 }
@@ -79,6 +80,7 @@ var operations = []operation{
 		return facts{c.id + "/restored": yes, c.id + "/data": ""}
 	}},
 	{name: "instant-restore", copies: true, prepare: []step{backUp}, request: restoreInstantly, changes: createsCopy(yes)},
+	{name: "instant-restore-stopped", copies: true, prepare: []step{backUp}, lead: restoreAndKill, request: nothing, changes: createsCopy("")},
 	{name: "clone", copies: true, request: clone, changes: createsCopy("")},
 	{name: "clone-elsewhere", copies: true, request: cloneElsewhere, changes: func(c *call) facts {
 		return createsCopy(yes)(c).with(facts{c.unused + "/owner": c.destination})
@@ -254,6 +256,16 @@ func restoreInstantly(ctx context.Context, c *call) error {
 	options := api.BackupRestoreOptions{As: c.unused, Instant: true, Start: true}
 	return errorOf(api.BackupClient{Client: c.client}.Restore(ctx, c.name, options, ignoreProgress))
 }
+
+// restoreAndKill stops a guest before its disks are streamed, unless the streaming is quicker.
+func restoreAndKill(ctx context.Context, c *call) error {
+	if err := restoreInstantly(ctx, c); err != nil {
+		return err
+	}
+	return errorOf(c.client.Act(ctx, c.unused, api.Kill, 0))
+}
+
+func nothing(context.Context, *call) error { return nil }
 
 func clone(ctx context.Context, c *call) error {
 	c.expectCopy()

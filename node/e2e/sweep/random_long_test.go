@@ -159,7 +159,8 @@ func (r *randomRun) createFirstGuests(ctx context.Context) error {
 
 func (r *randomRun) chooseOperation(step int) (operation, *call) {
 	// Starts are more frequent, because new guests are stopped, and several operations stop their guest.
-	choices := slices.DeleteFunc(operationsOn(len(r.Nodes())), func(op operation) bool { return op.content != noContent }) // checked in the sweep only
+	isForSweepOnly := func(op operation) bool { return op.content != noContent || op.lead != nil }
+	choices := slices.DeleteFunc(operationsOn(len(r.Nodes())), isForSweepOnly)
 	starts := choices[slices.IndexFunc(choices, func(op operation) bool { return op.name == "start" })]
 	starts.prepare = nil
 	choices = slices.DeleteFunc(append(choices, starts, starts, starts), func(op operation) bool {

@@ -5,10 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
-	"net"
-	"os"
-	"path/filepath"
 	"sync"
 	"time"
 
@@ -22,8 +18,6 @@ import (
 	"vmctl/node/service/snapshots"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/snapshot"
-	"vmctl/vm/nbd"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
@@ -36,13 +30,14 @@ type InstantRestorer struct {
 	editor  *guests.Editor
 	power   *guests.Power
 	remover *guests.Remover
+	qemu    string
 }
 
 // NewInstantRestorer returns an InstantRestorer.
 func NewInstantRestorer(base service.Base, repos *Repositories, cloner *snapshots.Cloner, editor *guests.Editor, power *guests.Power,
-	remover *guests.Remover,
+	remover *guests.Remover, qemu string,
 ) *InstantRestorer {
-	return &InstantRestorer{Base: base, repos: repos, cloner: cloner, editor: editor, power: power, remover: remover}
+	return &InstantRestorer{Base: base, repos: repos, cloner: cloner, editor: editor, power: power, remover: remover, qemu: qemu}
 }
 
 // restoreInstant creates a guest from a backup and starts it before its disks are local.
@@ -105,9 +100,6 @@ func streamFrom(found storedBackup) *records.InstantRestore {
 	return &from
 }
 
-// streamRetryDelay is the wait before block streaming is retried after a failure.
-const streamRetryDelay = 10 * time.Second
-
 // AddRecoverer has instant restores completed by their guests' owner. That needs no lease, because a QEMU that waits for a
 // block does not respond. While no agent runs, a read of a block that is not streamed yet waits.
 func (ir *InstantRestorer) AddRecoverer(r guest.Recoverers) {
@@ -156,112 +148,6 @@ func (ir *InstantRestorer) completeInstantRestore(ctx context.Context, g *guest.
 		return context.Cause(ctx)
 	}
 	return g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = nil })
-}
-
-// serveFromBackup exports the backup's disks to QEMU over NBD until block streaming is complete.
-func (ir *InstantRestorer) serveFromBackup(ctx context.Context, g *guest.Guest, from records.InstantRestore) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	exports, stalled := map[string]nbd.Export{}, stalledDisks{causes: map[string]error{}}
-	stalled.notify = func(text string) {
-		ir.Alarms.RaiseOrClear(alarmGuestWaitsForBackup, g.Name(), text != "", g.Name()+" waits for its disks: "+text)
-	}
-	stalled.notify("") // clear an alarm left by a previous agent
-	for _, d := range from.Disks {
-		export := &snapshot.InstantRestoreDisk{
-			Disk: snapshot.Disk{Name: d.Name, Size: d.Size}, SnapshotKey: from.Key, OnStall: func(cause error) { stalled.update(d.Name, from.Target, cause) },
-			OpenStore: func(ctx context.Context) (*snapshot.Store, error) { return ir.repos.OpenTargetStore(ctx, from.Target) },
-		}
-		exports[d.Name] = export.NBDExport(ctx)
-	}
-	listener, err := listenForQEMU(g.Layout.InstantRestoreNBDSocket())
-	if err != nil {
-		return err
-	}
-	served := make(chan error, 1)
-	go func() { served <- nbd.NewServer(exports, g.Log).Serve(ctx, listener) }()
-	err = ir.streamUntilDone(ctx, g)
-	cancel()
-	return errors.Join(err, <-served)
-}
-
-// listenForQEMU opens a Unix socket that only QEMU can reach, replacing any stale socket at path.
-func listenForQEMU(path string) (net.Listener, error) {
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return nil, err
-	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
-	}
-	listener, err := net.Listen("unix", path)
-	if err != nil {
-		return nil, err
-	}
-	if err := os.Chmod(path, 0o666); err != nil { // QEMU runs as another user; the directory restricts access
-		return nil, errors.Join(err, listener.Close())
-	}
-	return listener, nil
-}
-
-// stalledDisks tracks the disks of a guest whose reads are waiting for the backup target.
-type stalledDisks struct {
-	notify func(text string) // text is empty when no disk is stalled
-
-	mu     sync.Mutex
-	causes map[string]error
-}
-
-func (l *stalledDisks) update(disk, target string, cause error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if delete(l.causes, disk); cause != nil {
-		l.causes[disk] = cause
-	}
-	for _, cause := range l.causes {
-		l.notify(fmt.Sprintf("target %s cannot be read: %s", target, oneLine(cause)))
-		return
-	}
-	l.notify("")
-}
-
-// streamUntilDone runs block streaming whenever the guest is running, and retries until all disks
-// are complete.
-func (ir *InstantRestorer) streamUntilDone(ctx context.Context, g *guest.Guest) error {
-	for {
-		var m *state.Machine
-		if err := g.Await(ctx, func(s *state.State) bool { m = s.Machine(); return m != nil }); err != nil {
-			return err
-		}
-		err := streamDisks(ctx, g, m)
-		if err == nil || ctx.Err() != nil {
-			return err
-		}
-		if _, ended := m.Exited(); !ended {
-			text := fmt.Sprintf("streaming the disks of %s failed and will be retried: %s", g.Name(), oneLine(err))
-			ir.Journal.Record(events.Warning, "fill-failed", g.Name(), text)
-		}
-		wait.Sleep(ctx, streamRetryDelay)
-	}
-}
-
-// streamDisks streams the disks of a running guest one at a time, and publishes the progress.
-func streamDisks(ctx context.Context, g *guest.Guest, m *state.Machine) error {
-	var before, totalSize int64
-	disks := g.State().Record().InstantRestore.Disks
-	for _, d := range disks {
-		totalSize += d.Size
-	}
-	for i, d := range disks {
-		err := m.StreamFromBacking(ctx, i, func(done, total int64) {
-			part := float64(done) / float64(max(total, 1)) * float64(d.Size)
-			g.SetInstantRestoreProgress((float64(before) + part) / float64(max(totalSize, 1)))
-		})
-		if err != nil {
-			return err
-		}
-		before += d.Size
-	}
-	return nil
 }
 
 // protectAttempts limits how often, a second apart, a restored guest asks for its protection while a node is unreachable.

@@ -1,0 +1,173 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/operation"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/node/task"
+	"vmctl/snapshot"
+	"vmctl/vm"
+	"vmctl/vm/nbd"
+	"vmctl/vm/wait"
+)
+
+// serveFromBackup exports the backup's disks to QEMU over NBD until block streaming is complete.
+func (ir *InstantRestorer) serveFromBackup(ctx context.Context, g *guest.Guest, from records.InstantRestore) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	exports, stalled := map[string]nbd.Export{}, stalledDisks{causes: map[string]error{}}
+	stalled.notify = func(text string) {
+		ir.Alarms.RaiseOrClear(alarmGuestWaitsForBackup, g.Name(), text != "", g.Name()+" waits for its disks: "+text)
+	}
+	stalled.notify("") // clear an alarm left by a previous agent
+	for _, d := range from.Disks {
+		export := &snapshot.InstantRestoreDisk{
+			Disk: snapshot.Disk{Name: d.Name, Size: d.Size}, SnapshotKey: from.Key, OnStall: func(cause error) { stalled.update(d.Name, from.Target, cause) },
+			OpenStore: func(ctx context.Context) (*snapshot.Store, error) { return ir.repos.OpenTargetStore(ctx, from.Target) },
+		}
+		exports[d.Name] = export.NBDExport(ctx)
+	}
+	listener, err := listenForQEMU(g.Layout.InstantRestoreNBDSocket())
+	if err != nil {
+		return err
+	}
+	served := make(chan error, 1)
+	go func() { served <- nbd.NewServer(exports, g.Log).Serve(ctx, listener) }()
+	err = ir.streamUntilDone(ctx, g)
+	cancel()
+	return errors.Join(err, <-served)
+}
+
+// listenForQEMU opens a Unix socket that only QEMU can reach, replacing any stale socket at path.
+func listenForQEMU(path string) (net.Listener, error) {
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return nil, err
+	}
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	listener, err := net.Listen("unix", path)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Chmod(path, 0o666); err != nil { // QEMU runs as another user; the directory restricts access
+		return nil, errors.Join(err, listener.Close())
+	}
+	return listener, nil
+}
+
+// stalledDisks tracks the disks of a guest whose reads are waiting for the backup target.
+type stalledDisks struct {
+	notify func(text string) // text is empty when no disk is stalled
+
+	mu     sync.Mutex
+	causes map[string]error
+}
+
+func (l *stalledDisks) update(disk, target string, cause error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if delete(l.causes, disk); cause != nil {
+		l.causes[disk] = cause
+	}
+	for _, cause := range l.causes {
+		l.notify(fmt.Sprintf("target %s cannot be read: %s", target, oneLine(cause)))
+		return
+	}
+	l.notify("")
+}
+
+// Block streaming waits this long after an interruption, and after a failure.
+const (
+	streamResumeDelay = 250 * time.Millisecond
+	streamRetryDelay  = 10 * time.Second
+)
+
+// errInterrupted means that streaming must wait a moment, because the guest starts, stops or is busy.
+var errInterrupted = errors.New("streaming has been interrupted")
+
+// streamUntilDone runs block streaming, whether or not the guest runs, and retries until all disks are complete.
+func (ir *InstantRestorer) streamUntilDone(ctx context.Context, g *guest.Guest) error {
+	for {
+		var m *state.Machine
+		err := g.Await(ctx, func(s *state.State) bool { m = s.Machine(); return m != nil || s.Lifecycle() == state.Stopped })
+		if err != nil {
+			return err
+		}
+		if m == nil {
+			err = ir.streamOffline(ctx, g)
+		} else if err = streamDisks(ctx, g, m.StreamFromBacking); err != nil {
+			if _, ended := m.Exited(); ended || !g.ShouldRun() {
+				err = errInterrupted
+			}
+		}
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		delay := streamResumeDelay
+		if !errors.Is(err, errInterrupted) {
+			text := fmt.Sprintf("streaming the disks of %s failed and will be retried: %s", g.Name(), oneLine(err))
+			ir.Journal.Record(events.Warning, "fill-failed", g.Name(), text)
+			delay = streamRetryDelay
+		}
+		wait.Sleep(ctx, delay)
+	}
+}
+
+// streamOffline streams the disks of a stopped guest, and gives way to its start or removal.
+func (ir *InstantRestorer) streamOffline(ctx context.Context, g *guest.Guest) error {
+	if !g.TryLockStep() {
+		return errInterrupted
+	}
+	stream, disks := vm.OfflineStream{QEMU: ir.qemu, Layout: g.Layout, Log: g.Log}, g.Spec().Disks
+	run := g.BeginOfflineWork(ctx, operation.OfflineStream, func(ctx context.Context) error {
+		defer task.Start(ctx, func(ctx context.Context) { // not every start is an operation
+			if g.Await(ctx, (*state.State).ShouldRun) == nil {
+				g.CancelOperations(operation.OfflineStream)
+			}
+		})()
+		err := streamDisks(ctx, g, func(ctx context.Context, i int, progress func(done, total int64)) error {
+			return stream.StreamFromBacking(ctx, disks[i].Name, g.DiskFile(disks[i]).Path, progress)
+		})
+		if err != nil && ctx.Err() != nil {
+			return errInterrupted
+		}
+		return err
+	})
+	if g.UnlockStep(); run == nil {
+		return errInterrupted
+	}
+	return run()
+}
+
+// streamDisks streams a guest's disks one at a time, and publishes the progress.
+func streamDisks(ctx context.Context, g *guest.Guest, stream func(_ context.Context, diskIndex int, progress func(done, total int64)) error) error {
+	var before, totalSize int64
+	disks := g.State().Record().InstantRestore.Disks
+	for _, d := range disks {
+		totalSize += d.Size
+	}
+	for i, d := range disks {
+		err := stream(ctx, i, func(done, total int64) {
+			part := float64(done) / float64(max(total, 1)) * float64(d.Size)
+			g.SetInstantRestoreProgress((float64(before) + part) / float64(max(totalSize, 1)))
+		})
+		if err != nil {
+			return err
+		}
+		before += d.Size
+	}
+	return nil
+}

@@ -1,0 +1,95 @@
+package vm
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"runtime"
+	"strings"
+	"syscall"
+	"time"
+
+	"vmctl/vm/disk"
+	"vmctl/vm/qmp"
+)
+
+// offlineStreamExitTimeout is how long an interrupted stream may take to store its progress. A QEMU that waits for the
+// backup target never ends by itself.
+const offlineStreamExitTimeout = 5 * time.Second
+
+// OfflineStream streams the disks of a stopped guest in a QEMU without a machine. `qemu-img rebase` cannot do this, because
+// it drops the backing file before the data is durable.
+type OfflineStream struct {
+	QEMU   string
+	Layout Layout
+	Log    *slog.Logger
+}
+
+// StreamFromBacking is like BlockDevice.StreamFromBacking, for the qcow2 image at path. The image is closed when it returns.
+func (s OfflineStream) StreamFromBacking(ctx context.Context, diskName, path string, progress func(done, total int64)) (err error) {
+	if err := disk.CheckSelfContained(path, "qcow2", s.Layout.InstantRestoreNBDSocket(), diskName); err != nil {
+		return err
+	}
+	nodes, file := InitialBlockNodes(0), disk.ProtocolNode(path)
+	file["node-name"] = nodes.File
+	image, err := json.Marshal(qmpObject{"driver": "qcow2", "node-name": nodes.Format, "file": file})
+	if err != nil {
+		return err
+	}
+	socket := s.Layout.offlineStreamQMPSocket()
+	listener, err := listenForChild(socket)
+	if err != nil {
+		return fmt.Errorf("stream disk %s: %w", diskName, err)
+	}
+	defer os.Remove(socket)
+
+	runtime.LockOSThread() // Pdeathsig fires when the thread that has started QEMU exits
+	defer runtime.UnlockOSThread()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	var stderr bytes.Buffer
+	qemu := exec.CommandContext(ctx, s.QEMU, "-nodefaults", "-no-user-config", "-display", "none", "-machine", "none", "-sandbox", seccompOptions,
+		"-chardev", "socket,id=qmp,fd=3,server=on,wait=off", "-qmp", "chardev:qmp", "-blockdev", string(image))
+	qemu.ExtraFiles, qemu.Stderr, qemu.SysProcAttr = []*os.File{listener}, &stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	qemu.Cancel, qemu.WaitDelay = func() error { return qemu.Process.Signal(syscall.SIGTERM) }, offlineStreamExitTimeout
+	err = qemu.Start()
+	if _ = listener.Close(); err != nil {
+		return fmt.Errorf("stream disk %s: %w", diskName, err)
+	}
+	defer func() {
+		stop()
+		if _ = qemu.Wait(); err != nil && qemu.ProcessState.ExitCode() > 0 { // a stream that has succeeded is durable already
+			err = fmt.Errorf("stream disk %s: %s", diskName, strings.TrimSpace(stderr.String()))
+		}
+	}()
+	monitor, err := qmp.Dial(ctx, socket, s.Log)
+	if err != nil {
+		return err
+	}
+	defer monitor.Close()
+	return BlockDevice{Monitor: monitor, Name: diskName}.StreamFromBacking(ctx, progress)
+}
+
+// listenForChild returns a listening socket for a child process, so that its client need not wait for the child to listen.
+func listenForChild(path string) (*os.File, error) {
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: path})
+	if err != nil {
+		return nil, err
+	}
+	listener.SetUnlinkOnClose(false)
+	defer listener.Close()
+	if err := os.Chmod(path, 0o600); err != nil {
+		return nil, err
+	}
+	return listener.File()
+}
