@@ -158,9 +158,10 @@ func lock(path string) (unlock func(), err error) {
 	return func() { file.Close() }, nil
 }
 
-// buildProgram builds the program of a subdirectory, to run in the guest.
+// buildProgram builds the program of a subdirectory, to run in the guest. A stamp of the commit would outdate the cached image.
 func buildProgram(ctx context.Context, name, path string) error {
-	return run(ctx, "", []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", path, "vmctl/packaging/testguest/"+name)
+	return run(ctx, "", []string{"CGO_ENABLED=0"}, "go", "build", "-trimpath", "-buildvcs=false", "-ldflags", "-s -w", "-o", path,
+		"vmctl/packaging/testguest/"+name)
 }
 
 func run(ctx context.Context, dir string, env []string, name string, args ...string) error {
