@@ -71,6 +71,8 @@ func TestRestoreOfAPinnedGuest(t *testing.T) {
 	c.run(c.A, "--node a vm create one --replica-on b --memory 32M --disk size=16M --protection restart")
 	c.run(c.A, "backup target add nas dir:"+t.TempDir())
 	c.run(c.A, "backup run one")
+	exported := t.TempDir() + "/one.vmctl"
+	c.run(c.A, "export one "+exported)
 	restore := func(h *lab.Host, name string) {
 		c.runSoon(h, "backup restore one --instant --start --as "+name)
 		var v api.VM
@@ -100,5 +102,11 @@ func TestRestoreOfAPinnedGuest(t *testing.T) {
 		func(api.BackupProgress) error { return nil })
 	if err != nil || !strings.Contains(fmt.Sprint(work.Warnings), "replica_on b") {
 		t.Errorf("a plain restore has the warnings %q (%v), want one about replica_on", work.Warnings, err)
+	}
+	for name, command := range map[string]string{"cloned": "--node a vm clone one cloned", "imported": "import --name imported " + exported} {
+		c.run(c.A, command)
+		if v, err := c.A.API().VM(t.Context(), name); err != nil || v.Protection.Level != "restart" || v.Redundancy == nil || v.Redundancy.Partner != "c" {
+			t.Errorf("%s has the protection %q with %+v (%v), want restart with a replica on c", name, v.Protection.Level, v.Redundancy, err)
+		}
 	}
 }
