@@ -76,17 +76,18 @@ SERIAL := -p 1 -parallel 1
 PURE := ./ha ./ha/forecast ./ha/model ./ha/placement ./ha/scheduler ./ha/seat ./ha/sim/...
 # Packages whose tests hold leases in real time.
 LEASED := ./node ./node/guest ./node/lease ./vm/guard ./vm/watchdog
-# Packages whose tests need no clock, so that they can wait for the processor as long as it takes.
-CLOCKLESS := $(PURE) ./migrate ./node/replication/ledger ./node/replication/undo ./snapshot/repository ./snapshot/schedule \
-  ./node/service/backup ./node/service/snapshots ./node/service/transfer ./store ./vm/convert ./vm/memory
-# Packages that the gate does not run under the race detector.
-UNRACED = . ./packaging/package ./ha/seat ./node/registry/member $(E2E)
+# Other packages whose tests need no clock, so that they can wait for the processor as long as it takes.
+CLOCKLESS := ./migrate ./node/replication/ledger ./node/replication/undo ./snapshot/repository ./snapshot/schedule \
+  ./node/service/backup ./node/service/snapshots ./node/service/transfer ./store ./vm/convert ./vm/memory ./vm/parse
+# The gate has time to run only these packages and the leased ones under the race detector. unit-race runs the rest under it.
+RACED := ./ha/wire ./migrate/postcopy ./node/cluster ./node/state ./node/transport ./node/vote ./node/replication \
+  $(addprefix ./node/replication/,mirror checkpoint replica) $(addprefix ./node/service/,guests membership migration topology)
+# Packages that have a target of their own.
+SEPARATE = . ./packaging/package $(PURE) $(E2E)
 # Packages whose tests run the built binary; the race detector would see nothing of it.
 E2E := ./node/e2e/... ./packaging/bench/... ./packaging/lab/... ./packaging/testguest
 # Packages that replay a crash or a power cut at each change of a file.
 CRASHES := ./node/replication/checkpoint ./node/replication/ledger ./node/replication/replica ./node/replication/mirror ./store
-# Packages with tests that the race detector makes too slow for the gate.
-HEAVY := ./node/replication/ledger ./snapshot/repository ./node/replication/undo ./vm/parse
 # $(call without,PACKAGES,EXCLUDED)
 without = $$(go list $(1) | grep -vxF "$$(go list $(2))")
 # $(call tagged,PACKAGES) are those that have a file with the build tag "long".
@@ -111,27 +112,29 @@ check:
 
 .PHONY: unit unit-clockless unit-clocked
 unit: unit-clockless unit-clocked
+UNRACED = $(call without,./...,$(SEPARATE) $(CLOCKLESS) $(RACED) $(LEASED) ./node/registry/member)
 # It also compiles the other packages' tests, while the processor has time for that.
 unit-clockless: deps
-	CGO_ENABLED=1 go list -race -test -deps -export $(call without,./...,$(UNRACED)) >/dev/null
-	$(RACETEST) -p 2 $(call without,$(CLOCKLESS),$(UNRACED))
+	CGO_ENABLED=1 go list -race -test -deps -export $(RACED) $(LEASED) >/dev/null
+	go list -test -deps -export $(UNRACED) >/dev/null
+	GOGC=400 $(GOTEST) -p 2 $(CLOCKLESS)
 unit-clocked: deps
-	$(RACETEST) -p 3 $(call without,./...,$(UNRACED) $(CLOCKLESS) $(LEASED))
+	GOGC=400 $(GOTEST) -p 3 $(UNRACED)
+	$(RACETEST) -p 3 $(RACED)
 	$(GOTEST) ./node/registry/member
 	$(RACETEST) $(SERIAL) $(LEASED)
 
-# The lease protocol's simulator, scenarios, mutants and a shallow search of its model, and
-# the other tests that are too slow under the race detector.
+# The lease protocol's simulator, scenarios, mutants and a shallow search of its model.
 .PHONY: sim
 sim:
-	GOGC=400 $(GOTEST) $(PURE) $(HEAVY)
+	GOGC=400 $(GOTEST) $(PURE)
 
 .PHONY: packages
 packages: prometheus
 	$(GOTEST) ./packaging/package
 
 .PHONY: e2e
-e2e: guest prometheus sshd
+e2e: guest sshd
 	$(GOTEST) $(SERIAL) $(E2E)
 
 # README's two commands on a new machine. Each word of FRESH is one call of make there, for example
@@ -145,7 +148,7 @@ test-fresh:
 # Everything with the build tag "long", in parts that also work alone. A second run makes only the parts
 # that have not yet passed for the current tree. A+B runs B at idle priority beside A.
 PARTS = $(E2E_PARTS) test-kvm-bookworm test-kvm-trixie test-storage-bookworm test-storage-trixie test-devices \
-  unit-long test-console test-ansible test-powercuts chaos $(SWEEP_PARTS) newer test-cloud+sim-long
+  unit-long unit-race test-console test-ansible test-powercuts chaos $(SWEEP_PARTS) newer test-cloud+sim-long
 .PHONY: test-long test-long-status
 test-long:
 	@packaging/testenv/parts.sh run $(PARTS)
@@ -163,6 +166,10 @@ newer-qemu: deps
 unit-long: PACKAGES += btrfs-progs
 unit-long: deps s3 newer-qemu
 	$(RACETEST) -tags long -p 2 $(call tagged,$(call without,./...,$(PURE) $(E2E)))
+
+.PHONY: unit-race
+unit-race: deps
+	$(RACETEST) -p 3 $(UNRACED) $(CLOCKLESS) $(filter-out ./ha/seat,$(PURE))
 
 # Deep searches of the model, 10,000 schedules, and every crash point of replicas and the store.
 .PHONY: sim-long
