@@ -32,7 +32,7 @@ func (d BlockDevice) StreamFromBacking(ctx context.Context, progress func(done, 
 	used, _ := activeNodes(graph, d.SlotNumber)
 	if status == nil {
 		if graph[used.Format].Backing == "" { // an earlier agent may not have flushed that
-			return d.flush(ctx, graph, used)
+			return d.finishStream(ctx, used)
 		}
 		// Set auto-dismiss, because QEMU before 10.0.10 crashes in query-named-block-nodes while a
 		// concluded stream job exists.
@@ -87,16 +87,24 @@ func (d BlockDevice) finishStream(ctx context.Context, used BlockNodeNames) erro
 	if graph[used.Format].Backing != "" {
 		return fmt.Errorf("stream disk %s: QEMU's stream job has failed; check the backup target, and the free space for the disk", d.Name)
 	}
-	return d.flush(ctx, graph, used)
+	if err := d.flush(ctx, graph, used); err != nil {
+		return err
+	}
+	// QEMU drops the backing node even if it cannot write the header.
+	hasBacking, err := disk.HasBackingFile(graph[used.File].File)
+	if hasBacking {
+		return fmt.Errorf("stream disk %s: QEMU could not update the image's header; check the drive, and stop the guest once", d.Name)
+	}
+	return err
 }
 
 // flush writes QEMU's caches of the disk's image to the drive. It syncs the file first, because QEMU's flush stalls the
-// guest and reports no error.
+// guest. qemu-io's command flush reports no error, whereas a reopen without changes flushes and does.
 func (d BlockDevice) flush(ctx context.Context, graph map[string]blockNodeInfo, used BlockNodeNames) error {
 	err := disk.Sync(graph[used.File].File)
 	var output string
 	if err == nil {
-		err = d.Monitor.Execute(ctx, "human-monitor-command", qmpObject{"command-line": "qemu-io " + used.Format + " flush"}, &output)
+		err = d.Monitor.Execute(ctx, "human-monitor-command", qmpObject{"command-line": "qemu-io " + used.Format + " reopen"}, &output)
 	}
 	if err == nil && output != "" {
 		err = errors.New(strings.TrimSpace(output))

@@ -39,7 +39,8 @@ func (s OfflineStream) StreamFromBacking(ctx context.Context, diskName, path str
 	}
 	nodes, file := InitialBlockNodes(0), disk.ProtocolNode(path)
 	file["node-name"] = nodes.File
-	image, err := json.Marshal(qmpObject{"driver": "qcow2", "node-name": nodes.Format, "file": file})
+	// No guest flushes the image. With this cache, QEMU writes its tables after each 32 MiB, so that a crash costs little progress.
+	image, err := json.Marshal(qmpObject{"driver": "qcow2", "node-name": nodes.Format, "file": file, "l2-cache-entry-size": 4096, "l2-cache-size": 8192})
 	if err != nil {
 		return err
 	}

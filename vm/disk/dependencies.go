@@ -30,6 +30,12 @@ const (
 	maxQcow2Header                                                   = 2 << 20 // the largest cluster size
 )
 
+// HasBackingFile reports whether the header of a qcow2 image names a backing file.
+func HasBackingFile(path string) (bool, error) {
+	refs, err := readQcow2Refs(path)
+	return refs.backing != "", err
+}
+
 // readQcow2Refs returns the files that the image at path refers to. It returns the zero value for a
 // file that is not qcow2.
 func readQcow2Refs(path string) (qcow2Refs, error) {
