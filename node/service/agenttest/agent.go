@@ -55,6 +55,7 @@ type Agent struct {
 
 	Capacity   *capacity.Service
 	Devices    *devices.Service
+	Storage    *storage.Service
 	Membership *membership.Service
 	Reporter   *membership.Reporter
 	Tiebreaker *membership.Tiebreaker
@@ -159,6 +160,7 @@ func (n *Agent) wireServices(pools *pool.Manager) {
 	n.Capacity = capacity.New(base, hw, n.StateDir, 4*testHostMemory, host.NewCheckpointRAMBudget(0))
 	n.Devices = devices.New(base, n.DB, hostdev.Host{Root: n.DeviceRoot}, n.Capacity)
 	space, diverged := storage.New(base, pools, n.Core, hw, n.Capacity, false), storage.NewDiverged(base, replication.DivergedDiskRetentionPolicy{})
+	n.Storage = space
 	advisor := uplinks.New(base, &n.uplinks)
 
 	clientOf := func(node string) *api.Client { return api.NewRemoteClient(node, &n.Peer) }

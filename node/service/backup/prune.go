@@ -10,6 +10,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/records"
+	"vmctl/node/state"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 	"vmctl/snapshot/schedule"
@@ -206,13 +207,28 @@ func (m *Maintainer) pruneAfterBackup(ctx context.Context, target records.Backup
 	return err
 }
 
-// backupsInUse returns the IDs of the backups that guests are still streaming from. These backups
-// must not be deleted.
+// neededBackup is a backup without which a guest's restore cannot end.
+type neededBackup struct {
+	target, id, key string
+	why             string // completes a sentence that begins with the guest's name
+}
+
+func backupNeededBy(now state.State) (_ neededBackup, found bool) {
+	if from := now.Record().InstantRestore; from != nil && !from.Complete {
+		return neededBackup{from.Target, from.Backup, from.Key, "is still streaming its disks"}, true
+	}
+	if from := now.PendingRestore(); from != nil && from.Memory && from.Target != "" && len(from.From) > 0 {
+		return neededBackup{from.Target, from.From[0], from.Snapshot, "has yet to load its memory"}, true
+	}
+	return neededBackup{}, false
+}
+
+// backupsInUse returns the IDs of the backups that must not be deleted, because guests need them.
 func (m *Maintainer) backupsInUse() map[string]bool {
 	ids := map[string]bool{}
 	for _, g := range m.Guests.List() {
-		if from := g.State().Record().InstantRestore; from != nil && !from.Complete {
-			ids[from.Backup] = true
+		if needed, found := backupNeededBy(g.State()); found {
+			ids[needed.id] = true
 		}
 	}
 	return ids

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/records"
 	"vmctl/node/service/snapshots/snapshotstest"
@@ -198,7 +199,17 @@ func TestBackupInUseIsRetained(t *testing.T) {
 	if err := b.RemovePlace(t.Context(), "nas"); err == nil || !strings.Contains(err.Error(), "again is still streaming its disks from there") {
 		t.Errorf("removing the target of a backup in use: got %v, want a refusal", err)
 	}
-	statetest.SetState(g, func(s *statetest.StateFields) { s.Record.InstantRestore = nil })
+	statetest.SetState(g, func(s *statetest.StateFields) { // the disks are local, but the guest has yet to resume
+		s.Record.InstantRestore, s.Owner = nil, ha.NodeID(g.NodeName())
+		s.Local.Restore = &records.PendingRestore{Target: "nas", From: ids[:1], Epoch: s.Epoch, Memory: true}
+	})
+	if removed := prune(); len(removed) > 0 {
+		t.Errorf("removed %q, whose memory the next start needs", removed)
+	}
+	if err := b.RemovePlace(t.Context(), "nas"); err == nil || !strings.Contains(err.Error(), "again has yet to load its memory from there") {
+		t.Fatalf("removing the target of that memory: got %v, want a refusal", err)
+	}
+	statetest.SetState(g, func(s *statetest.StateFields) { s.Local.Restore = nil })
 	if removed := prune(); len(removed) != 1 || removed[0] != ids[0] {
 		t.Errorf("after the backup was released, removed %q of %q", removed, ids)
 	}

@@ -35,7 +35,7 @@ func (m *Maintainer) RemoveBackup(ctx context.Context, guestName, backupID strin
 	}
 	op := fmt.Sprintf("remove backup %s of %s", found.ID[:min(shortIDLength, len(found.ID))], found.Spec.Name)
 	if m.backupsInUse()[found.ID] {
-		return api.Backup{}, api.Errorf(api.Conflict, "%s: a guest is still streaming its disks from this backup", op).
+		return api.Backup{}, api.Errorf(api.Conflict, "%s: a guest is still streaming its disks from this backup, or will load its memory at its start", op).
 			WithHint("`vmctl vm ls` shows which guest, and its progress.")
 	}
 	others := slices.DeleteFunc(all, func(t storedBackup) bool {
@@ -90,8 +90,8 @@ func targetOfDamaged(unreachable map[string]error, key, from string) string {
 // event log for it.
 func (m *Maintainer) removeDamagedBackup(ctx context.Context, target, key string, others []storedBackup) error {
 	for _, g := range m.Guests.List() {
-		if from := g.State().Record().InstantRestore; from != nil && !from.Complete && from.Key == key {
-			return api.Errorf(api.Conflict, "%s is still streaming its disks from that backup", g.Name())
+		if needed, found := backupNeededBy(g.State()); found && needed.key == key {
+			return api.Errorf(api.Conflict, "%s %s from that backup", g.Name(), needed.why)
 		}
 	}
 	store, err := m.repos.OpenTargetStore(ctx, target)

@@ -207,9 +207,9 @@ func (ts *Targets) RemovePlace(ctx context.Context, targetName string) error {
 		return err
 	}
 	for _, g := range ts.Guests.List() {
-		if from := g.State().Record().InstantRestore; from != nil && !from.Complete && from.Target == targetName {
-			return api.Errorf(api.Conflict, "remove target %s: %s is still streaming its disks from there", targetName, g.Name()).
-				WithHint("`vmctl vm show %s` shows the progress.", g.Name())
+		if needed, found := backupNeededBy(g.State()); found && needed.target == targetName {
+			return api.Errorf(api.Conflict, "remove target %s: %s %s from there", targetName, g.Name(), needed.why).
+				WithHint("`vmctl vm show %s` shows the progress of its disks. Its next start loads the memory.", g.Name())
 		}
 	}
 	if err := ts.Peers.CheckSettingsWritable(ctx); err != nil {
