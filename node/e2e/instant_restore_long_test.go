@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -147,6 +148,14 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 			t.Errorf("%q: %v", c, err)
 		}
 	}
+	// The image repeats one chunk, which is cached. Only the data at its end needs the target.
+	_, err = b.A.WaitForGuestState(t.Context(), 3*time.Minute, func(v api.VM) error {
+		if v.Filling != nil && v.Filling.Progress < 0.95 && !bytes.Contains(b.logOf(b.A), []byte("waits for its disks")) {
+			return fmt.Errorf("only %.0f %% is streamed", 100*v.Filling.Progress)
+		}
+		return nil
+	})
+	b.must(err)
 	b.waitForAlarm(b.A, "backup-needed", true)
 	if boots {
 		b.recorder.ExpectSnapshotRestore()
