@@ -97,21 +97,22 @@ tagged = $$(go list -e -tags long -f '{{.Dir}}' $(1) | while read -r dir; do ! g
 .PHONY: test
 test: guest prometheus sshd
 	@$(MAKE) --no-print-directory -j2 --output-sync=line e2e background
-	@$(MAKE) --no-print-directory unit-clocked
+	@$(MAKE) --no-print-directory unit-leased
 
-# These parts hold no lease and need no clock. They use the processor time that the end-to-end
-# tests leave idle, and give it back at once.
+# These parts hold no lease, and use the processor that the end-to-end tests leave idle. Those that need
+# no clock give it back at once.
 .PHONY: background
 background:
 	@MAKEFLAGS= chrt --idle 0 $(MAKE) --no-print-directory check sim packages unit-clockless
+	@MAKEFLAGS= $(MAKE) --no-print-directory unit-clocked
 
 # gofmt, vet, staticcheck and the rules of the tree. It needs neither root nor QEMU.
 .PHONY: check
 check:
 	$(GOTEST) .
 
-.PHONY: unit unit-clockless unit-clocked
-unit: unit-clockless unit-clocked
+.PHONY: unit unit-clockless unit-clocked unit-leased
+unit: unit-clockless unit-clocked unit-leased
 UNRACED = $(call without,./...,$(SEPARATE) $(CLOCKLESS) $(RACED) $(LEASED) ./node/registry/member)
 # It also compiles the other packages' tests, while the processor has time for that.
 unit-clockless: deps
@@ -119,8 +120,9 @@ unit-clockless: deps
 	go list -test -deps -export $(UNRACED) >/dev/null
 	GOGC=400 $(GOTEST) -p 2 $(CLOCKLESS)
 unit-clocked: deps
-	GOGC=400 $(GOTEST) -p 3 $(UNRACED)
-	$(RACETEST) -p 3 $(RACED)
+	GOGC=400 $(GOTEST) -p 2 $(UNRACED)
+	$(RACETEST) -p 1 $(RACED)
+unit-leased: deps
 	$(GOTEST) ./node/registry/member
 	$(RACETEST) $(SERIAL) $(LEASED)
 
