@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -161,13 +162,28 @@ func (ir *InstantRestorer) restoreProtection(ctx context.Context, g *guest.Guest
 	if level == specs.ProtectNone || level == "" {
 		return
 	}
-	err := ir.protect(ctx, g, from)
-	for n := 1; err != nil && n < protectAttempts && len(ir.Peers.Reachable()) < len(ir.Peers.Names()) && wait.Sleep(ctx, time.Second); n++ {
-		err = ir.protect(ctx, g, from)
-	}
+	err := retryWhile(ctx, ir.isNodeAway, func() error { return ir.protect(ctx, g, from) })
 	if err != nil && ctx.Err() == nil {
 		text := fmt.Sprintf("the disks of %s are restored, but its protection %s could not be re-enabled: %s", g.Name(), level, oneLine(err))
 		ir.Journal.Record(events.Warning, "guest-unprotected", g.Name(), text)
+	}
+}
+
+// isNodeAway also counts a node that has not described itself since this agent's start, because it is given no replica either.
+func (ir *InstantRestorer) isNodeAway() bool {
+	return slices.ContainsFunc(ir.Peers.Names(), func(node string) bool {
+		_, isKnown := ir.Peers.InfoOf(node)
+		return !isKnown || !ir.Peers.IsReachable(node)
+	})
+}
+
+// retryWhile repeats an attempt that has failed while a node was away. That node may have returned during the attempt.
+func retryWhile(ctx context.Context, isNodeAway func() bool, attempt func() error) error {
+	for n := 1; ; n++ {
+		wasAway := isNodeAway()
+		if err := attempt(); err == nil || n == protectAttempts || !wasAway && !isNodeAway() || !wait.Sleep(ctx, time.Second) {
+			return err
+		}
 	}
 }
 
