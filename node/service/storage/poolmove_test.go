@@ -14,7 +14,7 @@ import (
 	"vmctl/vm/specs"
 )
 
-// The stream of a stopped guest would go on writing to the pool's former place. Once it has failed there, it needs the new one.
+// An offline stream keeps its image open under the pool's old path. A stream that has failed there needs the new path to retry.
 func TestPoolMoveDuringAnInstantRestore(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
 		from, to := filepath.Join(t.TempDir(), "fast"), filepath.Join(t.TempDir(), "fast")
