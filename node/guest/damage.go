@@ -169,3 +169,32 @@ func CopiedByMove(move pool.Move) Conflict {
 		return nil
 	}
 }
+
+// StreamedDuringMove returns a Conflict that applies if a pool's new path may hold a copy of an image that an instant restore was writing to.
+// Such a copy has the backup as its backing file, because the header is copied first and rewritten last.
+func StreamedDuringMove(move pool.Move) Conflict {
+	return func(ctx context.Context, g *Guest, attempt string) error {
+		if Streaming(ctx, g, attempt) != nil {
+			return g.refusal(attempt, "its disks are still being streamed from a backup").
+				WithHint("Keep the original pool at %s until they are complete, or remove the guest.", move.From)
+		}
+		ctx, cancel := context.WithTimeout(ctx, g.diskTimeout())
+		defer cancel()
+		for _, d := range g.Spec().LocalDisks() {
+			file := g.DiskFile(d)
+			path := move.Path(file.Path)
+			if !g.IsOwner() || file.Format != specs.FormatQcow2 || path == file.Path {
+				continue
+			}
+			isIncomplete, err := disk.WithinDeadline(ctx, path, func() (bool, error) { return disk.HasNBDBacking(path, g.Layout.InstantRestoreNBDSocket(), d.Name) })
+			if err != nil && !errors.Is(err, os.ErrNotExist) {
+				return fmt.Errorf("%s %s: %w", attempt, g.Name(), err)
+			}
+			if isIncomplete {
+				return g.refusal(attempt, "%s is incomplete, because it was copied during an instant restore", path).
+					WithHint("Copy it again from the original pool, or remove the guest and restore it again.")
+			}
+		}
+		return nil
+	}
+}

@@ -36,6 +36,12 @@ func HasBackingFile(path string) (bool, error) {
 	return refs.backing != "", err
 }
 
+// HasNBDBacking reports whether a qcow2 image has the backing file that SetNBDBacking gives it.
+func HasNBDBacking(path, socket, export string) (bool, error) {
+	refs, err := readQcow2Refs(path)
+	return refs.backing == nbdBackingName(socket, export), err
+}
+
 // readQcow2Refs returns the files that the image at path refers to. It returns the zero value for a
 // file that is not qcow2.
 func readQcow2Refs(path string) (qcow2Refs, error) {

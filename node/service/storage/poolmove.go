@@ -30,13 +30,13 @@ func (s *Service) movePool(ctx context.Context, options api.PoolOptions) (isMove
 		_, op, err := g.Admit(ctx, attempt+", which holds", operation.Record{Kind: operation.MovePool})
 		if err == nil {
 			defer op.End()
-		} else if !mayWaitForPool(g.Holders()) {
+		} else if !slices.ContainsFunc(g.Holders(), func(h operation.Holder) bool { return h.IsUnattended }) { // a recovery may need the new path
 			return false, nil, err
 		}
 		if g.IsRunning() {
 			return false, nil, api.Errorf(api.Conflict, "%s: %s runs from it", attempt, g.Name()).WithHint("First stop or migrate that guest.")
 		}
-		if err := g.RefuseIf(ctx, attempt+", which holds", guest.CopiedByMove(*move)); err != nil {
+		if err := g.RefuseIf(ctx, attempt+", which holds", guest.StreamedDuringMove(*move), guest.CopiedByMove(*move)); err != nil {
 			return false, nil, err
 		}
 	}
@@ -62,12 +62,6 @@ func (s *Service) movePool(ctx context.Context, options api.PoolOptions) (isMove
 	}
 	s.Journal.Record(events.Info, "pool-moved", "", fmt.Sprintf("pool %s has moved from %s to %s on this node", move.Pool, move.From, move.To))
 	return true, warnings, nil
-}
-
-// mayWaitForPool reports whether the recovery of an operation may need the pool's new path. A stream that runs still has the former one open.
-func mayWaitForPool(holders []operation.Holder) bool {
-	return slices.ContainsFunc(holders, func(h operation.Holder) bool { return h.IsUnattended }) &&
-		!slices.ContainsFunc(holders, func(h operation.Holder) bool { return h.Kind == operation.OfflineStream })
 }
 
 func (s *Service) beginMove(attempt string, move pool.Move) error {

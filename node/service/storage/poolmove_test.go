@@ -1,39 +1,43 @@
 package storage_test
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 
 	"vmctl/node/api"
-	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
+	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
 
-// An offline stream keeps its image open under the pool's old path. A stream that has failed there needs the new path to retry.
+// An instant restore writes to the images of a stopped guest, so a copy of the pool from that time may be torn.
 func TestPoolMoveDuringAnInstantRestore(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
-		from, to := filepath.Join(t.TempDir(), "fast"), filepath.Join(t.TempDir(), "fast")
+		from, moved, copied := filepath.Join(t.TempDir(), "fast"), filepath.Join(t.TempDir(), "fast"), filepath.Join(t.TempDir(), "fast")
 		addPool := func(dir string) error {
 			_, err := n.Storage.AddPool(t.Context(), api.PoolOptions{Name: "fast", Location: "dir:" + dir})
 			return err
 		}
 		n.Must(os.Mkdir(from, 0o700))
 		n.Must(addPool(from))
+		n.WriteScript("qemu-img", `exec qemu-img "$@"`)
 		spec := agenttest.Spec("db", specs.ProtectNone)
-		spec.Disks = []specs.Disk{{Name: "data", Size: 1 << 20, Pool: "fast"}}
+		spec.Disks = []specs.Disk{{Name: "data", Size: 1 << 20, Pool: "fast", Format: specs.FormatQcow2}}
 		g := n.Guests.Get(n.MustCreate(spec))
+		image := g.DiskFile(g.Spec().Disks[0]).Path
+		complete, err := os.ReadFile(image)
+		n.Must(err)
+		n.Must(disk.QEMUImg{Path: "qemu-img"}.SetNBDBacking(t.Context(), image, g.Layout.InstantRestoreNBDSocket(), "data"))
 		n.Must(g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = &records.InstantRestore{Target: "nas"} }))
-		synctest.Wait()
-		n.Must(g.BeginOfflineWork(t.Context(), operation.OfflineStream, func(context.Context) error {
-			n.Must(os.Rename(from, to))
-			n.WantRefusal(addPool(to), api.Conflict, "still being streamed")
-			return nil
-		})())
-		n.Must(addPool(to))
+		n.Must(os.CopyFS(copied, os.DirFS(from)))
+		n.Must(os.WriteFile(image, complete, 0o600))
+		n.Must(os.Rename(from, moved))
+		n.WantRefusal(addPool(copied), api.Conflict, "still being streamed")
+
+		n.Must(g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = nil }))
+		n.WantRefusal(addPool(copied), api.Conflict, "incomplete")
+		n.Must(addPool(moved))
 	})
 }
