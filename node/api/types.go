@@ -156,6 +156,8 @@ type Protection struct {
 	// Configured is the guest's own level, none or restart, while a migration has raised Level. A failover then
 	// boots the guest from its newest disks.
 	Configured string `json:"configured,omitempty"`
+	// Pending is the level of an instantly restored guest's backup, until the guest has regained it.
+	Pending string `json:"pending,omitempty"`
 	// Degraded says what level ft does with the guest's network output while the partner is
 	// unavailable: "run" sends it unbuffered, and "hold" blocks it.
 	Degraded string `json:"degraded,omitempty"`

@@ -41,6 +41,9 @@ func protectionText(v api.VM) string {
 	if f := v.Filling; v.Protection.Level == "none" && f != nil && f.Protection != "" {
 		return fmt.Sprintf("none, %s once its disks are restored (%.0f %%)", f.Protection, 100*f.Progress)
 	}
+	if v.Protection.Level == "none" && v.Protection.Pending != "" {
+		return "none, " + v.Protection.Pending + " as soon as possible"
+	}
 	if v.Protection.Level == "none" {
 		return "none"
 	}

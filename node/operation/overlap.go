@@ -59,6 +59,7 @@ var rules = map[Kind]rule{
 	ReturnDisk:      {Disks, 0, background, "return of disk {disk}", "disk {disk} is being copied back to its file"},
 	Resync:          {All, 0, background, "resync", "its replica is being resynced"},
 	OfflineStream:   {Power, 0, background, "instant restore", "its disks are being streamed"},
+	Protect:         {noun: "return of its protection"},
 	Create:          {noun: "creation", doing: "it is being created"},
 	Clone:           {noun: "cloning", doing: "it is being cloned"},
 	Import:          {noun: "import", doing: "it is being imported"},

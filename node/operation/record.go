@@ -24,6 +24,7 @@ const (
 	RemoveDisk     Kind = "remove-disk"
 	Restore        Kind = "restore"
 	InstantRestore Kind = "instant-restore"
+	Protect        Kind = "protect" // after an instant restore that could not
 	Migrate        Kind = "migrate"
 	MoveReplica    Kind = "move-replica" // to another node
 	Remove         Kind = "remove"
@@ -74,6 +75,7 @@ type Record struct {
 	DeletesFile bool              `msgpack:"deletes_file,omitempty"`
 	Hardware    []byte            `msgpack:"hardware,omitempty"` // the hash of the new hardware, if it changes
 	Protection  *specs.Protection `msgpack:"protection,omitempty"`
+	OnCrash     string            `msgpack:"on_crash,omitempty"`
 	ChangesCD   bool              `msgpack:"changes_cd,omitempty"`
 	Starts      bool              `msgpack:"starts,omitempty"` // the guest is started at the end
 	Force       bool              `msgpack:"force,omitempty"`

@@ -3,6 +3,7 @@ package records
 import (
 	"vmctl/node/operation"
 	"vmctl/store"
+	"vmctl/vm/specs"
 )
 
 // HostOperations holds, by job ID, this node's operations that belong to no existing guest.
@@ -26,4 +27,15 @@ func (r Guest) StoredOperations() operation.List {
 		list = append(list, implied)
 	}
 	return list
+}
+
+// PendingProtection returns the operation that would give an instantly restored guest the protection of its backup.
+func (r Guest) PendingProtection() (_ operation.Record, isPending bool) {
+	if r.OwnProtection().Level != specs.ProtectNone {
+		return operation.Record{}, false
+	}
+	if from := r.InstantRestore; from != nil && from.Protection.Level != specs.ProtectNone && from.Protection.Level != "" {
+		return operation.Record{Kind: operation.Protect, Protection: &from.Protection, OnCrash: from.OnCrash}, true
+	}
+	return r.Operations.Find(operation.OfKind(operation.Protect))
 }

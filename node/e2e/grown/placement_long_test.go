@@ -110,3 +110,31 @@ func TestRestoreOfAPinnedGuest(t *testing.T) {
 		}
 	}
 }
+
+// TestRestoreWithoutAPartner ends an instant restore while no host takes a replica. The guest must be usable meanwhile, and
+// must get its protection by itself, also after a power cut.
+func TestRestoreWithoutAPartner(t *testing.T) {
+	c := newCluster(t, 3)
+	c.run(c.A, "--node a vm create one --memory 32M --disk size=16M --protection restart")
+	c.run(c.A, "backup target add nas dir:"+t.TempDir())
+	c.run(c.A, "backup run one")
+	c.run(c.A, "vm rm one")
+	c.run(c.B, "node maintenance on")
+	c.run(c.Node("c"), "node maintenance on")
+	c.runSoon(c.A, "backup restore one --instant --as two")
+	c.guests++
+	c.eventually(func() error {
+		if out, _ := c.B.RunVmctl(t.Context(), "status"); !strings.Contains(out, "two has yet to regain") {
+			return fmt.Errorf("the status is:\n%s", out)
+		}
+		return nil
+	})
+	c.run(c.A, "snapshot create two")
+	c.powerCut(c.A)
+	c.powerOn(c.A)
+	c.runSoon(c.B, "node maintenance off")
+	c.runSoon(c.Node("c"), "node maintenance off")
+	if v := c.waitProtected()["two"]; v.Protection.Level != "restart" || v.Protection.Pending != "" {
+		t.Errorf("the guest has the protection %+v", v.Protection)
+	}
+}

@@ -2,10 +2,8 @@ package backup
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -20,7 +18,6 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm/specs"
-	"vmctl/vm/wait"
 )
 
 // InstantRestorer starts guests from their backups at once, and streams their disks while they run.
@@ -144,72 +141,5 @@ func (ir *InstantRestorer) completeInstantRestore(ctx context.Context, g *guest.
 		text := fmt.Sprintf("all disks of %s are now local, restored from its backup of %s", g.Name(), from.Time.Local().Format(time.DateTime))
 		ir.Journal.Record(events.Info, "guest-filled", g.Name(), text)
 	}
-	ir.restoreProtection(ctx, g, from)
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
-	return g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = nil })
-}
-
-// protectAttempts limits how often, a second apart, a restored guest asks for its protection while a node is unreachable.
-// The cluster needs some seconds to work without that node.
-const protectAttempts = 60
-
-// restoreProtection gives the guest the protection level and crash policy that it had when it was
-// backed up.
-func (ir *InstantRestorer) restoreProtection(ctx context.Context, g *guest.Guest, from records.InstantRestore) {
-	level := from.Protection.Level
-	if level == specs.ProtectNone || level == "" {
-		return
-	}
-	err := retryWhile(ctx, ir.isNodeAway, func() error { return ir.protect(ctx, g, from) })
-	if err != nil && ctx.Err() == nil {
-		text := fmt.Sprintf("the disks of %s are restored, but its protection %s could not be re-enabled: %s", g.Name(), level, oneLine(err))
-		ir.Journal.Record(events.Warning, "guest-unprotected", g.Name(), text)
-	}
-}
-
-// isNodeAway also counts a node that has not described itself since this agent's start, because it is given no replica either.
-func (ir *InstantRestorer) isNodeAway() bool {
-	return slices.ContainsFunc(ir.Peers.Names(), func(node string) bool {
-		_, isKnown := ir.Peers.InfoOf(node)
-		return !isKnown || !ir.Peers.IsReachable(node)
-	})
-}
-
-// retryWhile repeats an attempt that has failed while a node was away. That node may have returned during the attempt.
-func retryWhile(ctx context.Context, isNodeAway func() bool, attempt func() error) error {
-	for n := 1; ; n++ {
-		wasAway := isNodeAway()
-		if err := attempt(); err == nil || n == protectAttempts || !wasAway && !isNodeAway() || !wait.Sleep(ctx, time.Second) {
-			return err
-		}
-	}
-}
-
-// protect prefers a replica on any node to none. The node that the backup names may be this one, dead, or at another site.
-func (ir *InstantRestorer) protect(ctx context.Context, g *guest.Guest, from records.InstantRestore) error {
-	pinned, refusal := from.Protection.ReplicaOn, ir.applyProtection(ctx, g, from)
-	if refusal == nil || pinned == "" {
-		return refusal
-	}
-	from.Protection.ReplicaOn = ""
-	if err := ir.applyProtection(ctx, g, from); err != nil {
-		return err
-	}
-	text := fmt.Sprintf("%s is protected again, but without its replica_on %s: %s", g.Name(), pinned, oneLine(refusal))
-	ir.Journal.Record(events.Warning, "guest-changed", g.Name(), text)
-	return nil
-}
-
-func (ir *InstantRestorer) applyProtection(ctx context.Context, g *guest.Guest, from records.InstantRestore) error {
-	wanted := map[string]any{"protection": from.Protection}
-	if from.OnCrash != "" {
-		wanted["restart"] = map[string]string{"on_crash": from.OnCrash}
-	}
-	change, err := json.Marshal(wanted)
-	if err == nil {
-		_, err = ir.editor.Change(ctx, g.ID, change, false)
-	}
-	return err
+	return ir.editor.EndInstantRestore(ctx, g)
 }

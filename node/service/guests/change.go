@@ -53,7 +53,8 @@ func (e *Editor) Change(ctx context.Context, guestName string, specPatch []byte,
 	defer func() { unlock() }()
 	return e.Reconfigure(ctx, guestName, operation.Change, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
 		spec, err := patchedSpec(g, specPatch)
-		if err == nil && contradictsInstantRestore(g.State().Record(), specPatch) {
+		overrides := err == nil && overridePendingProtection(g.State().Record(), specPatch, &spec)
+		if overrides {
 			err = g.RefuseIf(ctx, "change the protection of", guest.InUse(operation.Placement))
 		}
 		if !slices.Equal(spec.Devices, g.Spec().Devices) {
@@ -66,19 +67,8 @@ func (e *Editor) Change(ctx context.Context, guestName string, specPatch []byte,
 		if spec = spec.WithEmptyPortsFilled(g.Spec()); g.IsRunning() {
 			spec = spec.WithPortsOf(g.Spec())
 		}
-		return SpecChange{Spec: spec}, err
+		return SpecChange{Spec: spec, setsPendingProtection: overrides}, err
 	})
-}
-
-// contradictsInstantRestore reports whether a patch sets something that the end of an instant restore would set otherwise.
-func contradictsInstantRestore(record records.Guest, patch []byte) bool {
-	from, final := record.InstantRestore, record.Spec
-	if from == nil || from.Protection.Level == specs.ProtectNone || from.Protection.Level == "" {
-		return false
-	}
-	final.Protection, final.Restart.OnCrash = from.Protection, from.OnCrash
-	patched, _ := specs.PatchSpec(final, patch) // the caller has parsed it
-	return !reflect.DeepEqual(patched.Protection, from.Protection) || from.OnCrash != "" && patched.Restart.OnCrash != from.OnCrash
 }
 
 func patchedSpec(g *guest.Guest, patch []byte) (specs.Spec, error) {
@@ -147,6 +137,9 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 		var more []string
 		more, err = requested.WithDiskFileChanges(op, spec, change)
 		warnings = append(warnings, more...)
+	}
+	if err == nil && requested.setsPendingProtection {
+		err = dropPendingProtection(g)
 	}
 	if err != nil {
 		return api.VM{}, service.SpecError(err)
@@ -294,6 +287,8 @@ type SpecChange struct {
 	// which applies that spec. It creates or deletes disk files before or after that call. If it is nil, the set of disks
 	// must not change.
 	WithDiskFileChanges func(op *guest.Operation, complete specs.Spec, change func() error) (warnings []string, err error)
+
+	setsPendingProtection bool
 }
 
 // checkHardwareChange returns an error if the guest's hardware cannot be changed in its current

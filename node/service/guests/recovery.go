@@ -16,6 +16,7 @@ import (
 func AddRecoverers(r guest.Recoverers, editor *Editor, remover *Remover) {
 	r.OfGuest[operation.Start] = guest.Recoverer{Recover: recoverStart}
 	r.OfGuest[operation.Change] = guest.Recoverer{Recover: recoverChange}
+	r.OfGuest[operation.Protect] = guest.Recoverer{Recover: editor.recoverProtection, IsRoutine: true}
 	r.OfGuest[operation.Rename] = guest.Recoverer{Recover: editor.recoverRename}
 	r.OfGuest[operation.Remove] = guest.Recoverer{Recover: remover.recoverRemoval}
 }

@@ -65,7 +65,8 @@ func (s *Service) WatchProtection(ctx context.Context) {
 }
 
 func mayHaveLevel(g *guest.Guest) bool {
-	return g.Spec().Protection.Level != specs.ProtectNone || g.State().Record().InstantRestore != nil
+	_, isPending := g.State().Record().PendingProtection()
+	return g.Spec().Protection.Level != specs.ProtectNone || isPending
 }
 
 // stateFromLease is a stateQuery that tells only whether the guest is frozen.

@@ -41,6 +41,8 @@ func phaseOf(holder operation.Holder) string {
 	switch {
 	case holder.Kind == operation.InstantRestore:
 		return "streaming"
+	case holder.Kind == operation.Protect:
+		return "waiting"
 	case holder.IsUnattended:
 		return "finishing"
 	}

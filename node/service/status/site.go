@@ -193,6 +193,9 @@ func describeReplica(g *forecast.Guest, c *api.Cluster, v api.VM, r api.Redundan
 	case v.Filling != nil && v.Filling.Protection != "":
 		g.Level, g.Covers = ha.ProtectionLevel(v.Filling.Protection), ha.LevelNone
 		g.Gap = fmt.Sprintf("it will be protected when its disks are restored (%.0f %% done)", 100*v.Filling.Progress)
+	case v.Protection.Pending != "":
+		g.Level, g.Covers = ha.ProtectionLevel(v.Protection.Pending), ha.LevelNone
+		g.Gap = fmt.Sprintf("it has yet to regain the protection of its backup; `vmctl vm set %s --protection %s` says why", v.Name, g.Level)
 	case isBootable && (replica.Bootable || v.PID == 0):
 		g.Gap = "it would be booted, not resumed, until its memory is copied to " + g.Partner
 	case isBootable:

@@ -53,6 +53,9 @@ func TestSummaryOfViews(t *testing.T) {
 		"web will be protected when its disks are restored (42 % done)": func(_ *api.Cluster, v *api.VM) {
 			v.Protection.Level, v.Filling = specs.ProtectNone, &api.InstantRestoreProgress{Progress: 0.42, Protection: "resume"}
 		},
+		"web has yet to regain the protection of its backup": func(_ *api.Cluster, v *api.VM) {
+			v.Protection.Level, v.Protection.Pending = specs.ProtectNone, specs.ProtectResume
+		},
 		"no guest has protection": func(_ *api.Cluster, v *api.VM) { v.Protection.Configured = specs.ProtectNone },
 		"`vmctl vm kill web`": func(_ *api.Cluster, v *api.VM) {
 			outdate(v)

@@ -144,6 +144,9 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 		},
 		Kept: s.diverged.Describe(g), Promote: s.promotionAdvice(ctx, g), Filling: viewInstantRestore(now), Backup: s.backupStatus(g.ID),
 	}
+	if pending, isPending := now.Record().PendingProtection(); isPending {
+		v.Protection.Pending = pending.Protection.Level
+	}
 	if !now.IsOwner() {
 		v.State, v.SerialLog = api.StateUnknown, ""
 		if spec.Protection.Level == specs.ProtectNone {
