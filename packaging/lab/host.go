@@ -83,8 +83,11 @@ func (h *Host) StartAgentNoWait() error {
 	if err != nil {
 		return err
 	}
-	const mountBootID = `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`
-	args := []string{"netns", "exec", h.ns, "sh", "-c", mountBootID, bootID, cmp.Or(h.binary, h.lab.VmctlPath)}
+	script := `mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"`
+	if h.lab.HideCPULoad {
+		script = `cat /proc/stat >"$0.stat" && mount --bind "$0.stat" /proc/stat && ` + script
+	}
+	args := []string{"netns", "exec", h.ns, "sh", "-c", script, bootID, cmp.Or(h.binary, h.lab.VmctlPath)}
 	if h.Name == "w" {
 		args = append(args, "witness", "run", "--name", "w", "--state-dir", h.dir, "--listen", fmt.Sprintf("%s:%d", h.Addr, witnessPort))
 	} else {

@@ -36,7 +36,9 @@ type Lab struct {
 	Accel       string // the hosts' accelerator; "" means tcg
 	TraceSerial bool   // record the guests' serial output for Host.SerialTraces; set it before the hosts start
 	// CacheProbes saves a restarted agent the five QEMU processes that list its capabilities.
-	CacheProbes   bool
+	CacheProbes bool
+	// HideCPULoad shows the agents idle CPUs, so that their choice of a host does not depend on the machine's load.
+	HideCPULoad   bool
 	A, B, Witness *Host
 	Log           func(format string, args ...any)
 

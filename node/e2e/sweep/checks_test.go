@@ -57,6 +57,9 @@ func (s *site) observe(ctx context.Context) (v view, _ error) {
 		if err != nil {
 			return v, fmt.Errorf("%s does not answer: %w", h.Name, err)
 		}
+		if err := s.checkHealth(status, knowsOfMaintenance(status)); err != nil { // most polls end here, and spare the other nodes
+			return v, err
+		}
 		if statuses = append(statuses, status); status.Node.Maintenance {
 			v.facts[h.Name+"/maintenance"] = yes
 		}
@@ -86,6 +89,11 @@ func (s *site) observe(ctx context.Context) (v view, _ error) {
 		v.guests = append(v.guests, guest)
 	}
 	return v, nil
+}
+
+func knowsOfMaintenance(status api.Status) bool {
+	return status.Node.Maintenance ||
+		status.Cluster != nil && slices.ContainsFunc(status.Cluster.Members, func(m api.Member) bool { return m.State == api.MemberMaintenance })
 }
 
 func (v view) inMaintenance() (hosts []string) {

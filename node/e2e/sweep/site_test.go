@@ -61,7 +61,7 @@ func newSite(ctx context.Context, hosts int) (_ *site, err error) {
 		return nil, err
 	}
 	s := &site{Lab: l, clients: map[*lab.Host]*api.Client{}, pools: map[*lab.Host]string{}, scratch: filepath.Join(l.Dir, "scratch")}
-	s.VmctlPath, s.TraceSerial, s.CacheProbes = filepath.Join(l.Dir, vmctlName), true, true
+	s.VmctlPath, s.TraceSerial, s.CacheProbes, s.HideCPULoad = filepath.Join(l.Dir, vmctlName), true, true, true
 	s.begin()
 	s.patience = max(s.patience, time.Minute) // etcd adds one member at a time
 	if err := s.form(ctx); err != nil {
