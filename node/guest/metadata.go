@@ -60,6 +60,14 @@ func (g *Guest) metadataOf(s state.State, membership ClusterMembership) records.
 	return records.GuestMetadataFile{
 		UUID: g.ID, Node: g.host.Name, Cluster: membership.Cluster, Peer: membership.Peer,
 		Replica: s.LocalState().Replica, Epoch: s.LocalState().Epoch, Spec: s.Record().Spec,
-		Relocated: s.LocalState().Relocated, UserFiles: s.LocalState().UserFiles, InstantRestore: s.Record().InstantRestore,
+		Relocated: s.LocalState().Relocated, UserFiles: s.LocalState().UserFiles, InstantRestore: unfinishedRestore(s.Record()),
 	}
+}
+
+// unfinishedRestore counts a pending protection as the rest of an instant restore, because the metadata file has no operations.
+func unfinishedRestore(record records.Guest) *records.InstantRestore {
+	if pending, isPending := record.PendingProtection(); isPending && record.InstantRestore == nil {
+		return &records.InstantRestore{Complete: true, Protection: *pending.Protection, OnCrash: pending.OnCrash}
+	}
+	return record.InstantRestore
 }

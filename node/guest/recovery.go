@@ -274,7 +274,7 @@ func (g *Guest) takeInterrupted(matches func(operation.Record) bool) operation.L
 // interruptedOperations returns the operations of a stored record that have begun on the given node.
 func interruptedOperations(record records.Guest, node string) (list operation.List) {
 	for _, op := range record.Operations {
-		if op.Node == node && op.Kind != operation.Migrate {
+		if op.Node == node && op.Kind != operation.Migrate && op.Kind != operation.Protect {
 			op.DeletesFile = op.DeletesFile && !HasDisk(record.Spec, op.Disk) // the guest may have written to a disk that it had
 			list = append(list, op)
 		}

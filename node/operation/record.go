@@ -59,6 +59,8 @@ type Record struct {
 	Started time.Time `msgpack:"started"`
 	// Committed is set by the write that is the commit point. Most kinds do not need it, because their effect shows that.
 	Committed bool `msgpack:"committed,omitempty"`
+	// Supersedes is a kind of operation that this write ends.
+	Supersedes Kind `msgpack:"supersedes,omitempty"`
 
 	// Each kind uses some of these parameters.
 	Guest       string `msgpack:"guest,omitempty"`       // the UUID of a new guest, once its files are complete
@@ -111,9 +113,11 @@ func (l List) Without(matches func(Record) bool) List {
 	return nil
 }
 
-// WithCommitted marks the operations of a kind as committed.
+// WithCommitted marks the operations of a kind as committed, and drops those that they supersede.
 func (l List) WithCommitted(kind Kind) List {
-	l = slices.Clone(l)
+	l = l.Without(func(other Record) bool {
+		return l.Has(func(r Record) bool { return r.Kind == kind && r.Supersedes == other.Kind })
+	})
 	for i := range l {
 		l[i].Committed = l[i].Committed || l[i].Kind == kind
 	}

@@ -115,7 +115,7 @@ func TestRestoreOfAPinnedGuest(t *testing.T) {
 // must get its protection by itself, also after a power cut.
 func TestRestoreWithoutAPartner(t *testing.T) {
 	c := newCluster(t, 3)
-	c.run(c.A, "--node a vm create one --memory 32M --disk size=16M --protection restart")
+	c.run(c.A, "--node a vm create one --memory 32M --disk size=16M --protection resume --on-crash resume --hang-timeout 1m")
 	c.run(c.A, "backup target add nas dir:"+t.TempDir())
 	c.run(c.A, "backup run one")
 	c.run(c.A, "vm rm one")
@@ -134,7 +134,7 @@ func TestRestoreWithoutAPartner(t *testing.T) {
 	c.powerOn(c.A)
 	c.runSoon(c.B, "node maintenance off")
 	c.runSoon(c.Node("c"), "node maintenance off")
-	if v := c.waitProtected()["two"]; v.Protection.Level != "restart" || v.Protection.Pending != "" {
+	if v := c.waitProtected()["two"]; v.Protection.Level != "resume" || v.Protection.Pending != "" {
 		t.Errorf("the guest has the protection %+v", v.Protection)
 	}
 }

@@ -127,6 +127,9 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 		if r.Disk, r.ChangesCD = requested.Disk, !slices.Equal(old.CDROMs, spec.CDROMs); kind == operation.Change && records.HardwareDiffers(old, spec) {
 			r.Hardware, r.Protection = records.HardwareHash(spec), &spec.Protection
 		}
+		if requested.setsPendingProtection {
+			r.Supersedes = operation.Protect
+		}
 	})
 	if err := op.Store(); err != nil {
 		return api.VM{}, err
@@ -137,9 +140,6 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 		var more []string
 		more, err = requested.WithDiskFileChanges(op, spec, change)
 		warnings = append(warnings, more...)
-	}
-	if err == nil && requested.setsPendingProtection {
-		err = dropPendingProtection(g)
 	}
 	if err != nil {
 		return api.VM{}, service.SpecError(err)

@@ -51,7 +51,9 @@ func (e *Editor) recoverProtection(ctx context.Context, g *guest.Guest, op opera
 		}
 		pause, cancel := context.WithTimeout(ctx, interval)
 		err := g.Await(pause, hasEnded)
-		if cancel(); err == nil || ctx.Err() == nil && e.protect(ctx, g) == nil {
+		cancel()
+		isIdle := ctx.Err() == nil && guest.IsSettled(g) && !g.IsInUse(operation.All) // a busy guest would lose its replica_on
+		if err == nil || isIdle && e.protect(ctx, g) == nil {
 			return true, nil
 		}
 	}
@@ -85,9 +87,22 @@ func (e *Editor) applyPendingProtection(ctx context.Context, g *guest.Guest, rep
 		}
 		spec := withProtectionOf(pending, g.Spec())
 		spec.Protection.ReplicaOn = replicaOn
-		return SpecChange{Spec: spec, setsPendingProtection: true}, nil
+		host, _ := e.hardware.For(ctx, spec)
+		_, _, err := completeChange(g.Spec(), spec, host) // an attempt that no partner can help must not change the partner
+		if err == nil && g.IsRunning() {
+			err = e.hardware.CheckCanDivert("change", spec)
+		}
+		return SpecChange{Spec: spec, setsPendingProtection: true}, err
 	})
 	return err
+}
+
+// previewPendingProtection returns a patched spec as it will be once the guest has its pending protection.
+func previewPendingProtection(record records.Guest, patch []byte, spec specs.Spec) specs.Spec {
+	if pending, isPending := record.PendingProtection(); isPending && !overridePendingProtection(record, patch, &spec) {
+		return withProtectionOf(pending, spec)
+	}
+	return spec
 }
 
 func withProtectionOf(pending operation.Record, spec specs.Spec) specs.Spec {
@@ -109,18 +124,11 @@ func overridePendingProtection(record records.Guest, patch []byte, spec *specs.S
 		return false
 	}
 	if patched.Protection.Level != specs.ProtectNone {
+		patched.Protection.ReplicaOn = spec.Protection.ReplicaOn // the backup's node may be at another site
 		spec.Protection = patched.Protection
 	}
 	if patched.Protection.ResumesOnFailover() {
 		spec.Restart.OnCrash = patched.Restart.OnCrash
 	}
 	return true
-}
-
-func dropPendingProtection(g *guest.Guest) error {
-	isProtect := operation.OfKind(operation.Protect)
-	if !g.OwnedOperations().Has(isProtect) {
-		return nil
-	}
-	return g.UpdateOwnedRecord(func(r *records.Guest) { r.Operations = r.Operations.Without(isProtect) })
 }

@@ -26,6 +26,23 @@ func TestPendingProtection(t *testing.T) {
 		"a change of it is refused": {func(n *agenttest.Agent) {
 			n.WantRefusal(n.Set("web", "protection: {resync_rate: 8M}", false), api.Unsafe, "--force")
 		}, specs.ProtectRestart},
+		"it is forced": {func(n *agenttest.Agent) { n.Must(n.Set("web", "protection: {level: restart}", true)) }, specs.ProtectRestart},
+		"it is previewed": {func(n *agenttest.Agent) {
+			for patch, want := range map[string]string{"{}": specs.ProtectRestart, "protection: {level: none}": specs.ProtectNone} {
+				if preview, err := n.Creator.Preview(n.T.Context(), "web", []byte(patch)); err != nil || preview.Spec.Protection.Level != want {
+					n.T.Errorf("%s leads to %q (%v), want %s", patch, preview.Spec.Protection.Level, err, want)
+				}
+			}
+		}, specs.ProtectRestart},
+		"a snapshot goes first": {func(n *agenttest.Agent) {
+			_, op, err := n.Guests.Get(n.Show("web").UUID).Admit(n.T.Context(), "capture", operation.Record{Kind: operation.Snapshot})
+			n.Must(err)
+			defer op.End()
+			n.Must(n.Do("web", api.Stop))
+			if time.Sleep(time.Minute); n.Show("web").Protection.Pending == "" {
+				n.T.Error("the level has changed during the snapshot")
+			}
+		}, specs.ProtectRestart},
 		"its job is cancelled": {func(n *agenttest.Agent) {
 			n.Must(errorOf(n.Status.AbandonJob(n.Guests.Get(n.Show("web").UUID).Holders()[0].ID)))
 		}, specs.ProtectNone},
@@ -35,7 +52,7 @@ func TestPendingProtection(t *testing.T) {
 				g := n.Guests.Get(n.MustRun(agenttest.LargeSpec("web", specs.ProtectNone)))
 				n.AddPeerGuest(agenttest.LargeSpec("db", specs.ProtectNone))
 				n.Must(g.UpdateRecord(func(r *records.Guest) {
-					r.InstantRestore = &records.InstantRestore{Complete: true, Protection: specs.Protection{Level: specs.ProtectRestart}}
+					r.InstantRestore = &records.InstantRestore{Complete: true, Protection: specs.Protection{Level: specs.ProtectRestart, ReplicaOn: "elsewhere"}}
 				}))
 				n.Must(n.Editor.EndInstantRestore(t.Context(), g))
 				recoverers := guest.Recoverers{OfGuest: map[operation.Kind]guest.Recoverer{}}
@@ -47,8 +64,9 @@ func TestPendingProtection(t *testing.T) {
 					t.Fatalf("the protection is %+v, and the warnings are %q", p, warnings)
 				}
 				n.Must(g.RefuseIf(t.Context(), "use", guest.InUse(operation.All)))
-				test.meanwhile(n)
-				n.Must(n.Do("web", api.Stop))
+				if test.meanwhile(n); g.ShouldRun() {
+					n.Must(n.Do("web", api.Stop))
+				}
 				time.Sleep(time.Minute)
 				if p := n.Show("web").Protection; p.Level != test.want || p.Pending != "" || len(g.Holders()) > 0 {
 					t.Errorf("the protection is %+v, want %s; the operations are %+v", p, test.want, g.Holders())

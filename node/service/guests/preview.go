@@ -37,6 +37,7 @@ func (c *Creator) Preview(ctx context.Context, guestName string, patch []byte) (
 	if err != nil {
 		return preview, err
 	}
+	requested = previewPendingProtection(g.State().Record(), patch, requested)
 	host, _ := c.hardware.For(ctx, requested)
 	preview.Current = withActualDiskSizes(ctx, g, old)
 	if preview.Spec, _, err = completeChange(old, requested.WithEmptyPortsFilled(old), c.hardware.WithPartner(host, old.UUID)); err != nil {

@@ -270,7 +270,9 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snap
 	}
 	spec.Accel, spec.Protection = specs.AccelAuto, specs.Protection{Level: specs.ProtectNone}
 	if spec.Restart.OnCrash == specs.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which start only once the disks are complete
-		spec.Restart.OnCrash = ""
+		if spec.Restart.OnCrash = ""; spec.Restart.SilenceSeconds != 0 { // a hang timeout needs an action
+			spec.Restart.OnCrash = specs.OnCrashReboot
+		}
 	}
 	var unfiltered []string
 	if sameIdentity {

@@ -30,7 +30,7 @@ func (s *Service) movePool(ctx context.Context, options api.PoolOptions) (isMove
 		_, op, err := g.Admit(ctx, attempt+", which holds", operation.Record{Kind: operation.MovePool})
 		if err == nil {
 			defer op.End()
-		} else if !slices.ContainsFunc(g.Holders(), func(h operation.Holder) bool { return h.IsUnattended }) { // a recovery may need the new path
+		} else if !slices.ContainsFunc(g.Holders(), mayWaitForPool) {
 			return false, nil, err
 		}
 		if g.IsRunning() {
@@ -63,6 +63,9 @@ func (s *Service) movePool(ctx context.Context, options api.PoolOptions) (isMove
 	s.Journal.Record(events.Info, "pool-moved", "", fmt.Sprintf("pool %s has moved from %s to %s on this node", move.Pool, move.From, move.To))
 	return true, warnings, nil
 }
+
+// mayWaitForPool reports whether the recovery of an operation may need the pool's new path.
+func mayWaitForPool(h operation.Holder) bool { return h.IsUnattended && h.Uses != 0 }
 
 func (s *Service) beginMove(attempt string, move pool.Move) error {
 	defer s.capacity.LockAdmission()()

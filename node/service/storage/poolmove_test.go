@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/disk"
@@ -38,6 +39,14 @@ func TestPoolMoveDuringAnInstantRestore(t *testing.T) {
 
 		n.Must(g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = nil }))
 		n.WantRefusal(addPool(copied), api.Conflict, "incomplete")
+
+		n.Must(g.UpdateRecord(func(r *records.Guest) {
+			r.Operations = operation.List{{ID: "pending", Kind: operation.Protect, Protection: &specs.Protection{Level: specs.ProtectRestart}}}
+		}))
+		_, snapshot, err := g.Admit(t.Context(), "capture", operation.Record{Kind: operation.Snapshot})
+		n.Must(err)
+		n.WantRefusal(addPool(moved), api.Conflict, "being captured")
+		snapshot.End()
 		n.Must(addPool(moved))
 	})
 }
