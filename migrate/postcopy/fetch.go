@@ -108,6 +108,14 @@ func (p *MemoryPull) fetchBackground(ctx context.Context) error {
 	if err != nil || ctx.Err() != nil {
 		return err
 	}
+	// QEMU turns the unsent pages into zero pages only once the devices are loaded, and a device may be waiting for one.
+	if p.config.DevicesLoaded != nil {
+		select {
+		case <-p.config.DevicesLoaded:
+		case <-ctx.Done():
+			return nil
+		}
+	}
 	return p.config.Memory.Finish()
 }
 

@@ -29,6 +29,8 @@ type GuestMemory interface {
 type MemoryPullConfig struct {
 	Memory GuestMemory
 	Size   int64 // RAM size in bytes
+	// DevicesLoaded is closed once QEMU has loaded the guest's devices. It is nil if QEMU has done so already.
+	DevicesLoaded <-chan struct{}
 	// Dial connects to the source. It returns ErrGone if the source no longer has the memory.
 	Dial func(ctx context.Context) (*wire.Conn, error)
 	// ReconnectTimeout is how long the guest may wait for a lost connection to be restored.

@@ -271,3 +271,32 @@ func TestRateLimit(t *testing.T) {
 		}
 	})
 }
+
+// All memory of a small guest can arrive before its devices have read theirs.
+func TestStreamStaysOpenWhileDevicesLoad(t *testing.T) {
+	const size, zeroPage = 8 * pageSize, 5 * pageSize
+	file, _ := memoryFile(t, size)
+	synctest.Test(t, func(t *testing.T) {
+		var servers sync.WaitGroup
+		defer servers.Wait()
+		dial := func(ctx context.Context) (*wire.Conn, error) {
+			client, server := net.Pipe()
+			servers.Go(func() {
+				_ = serveMemory(ctx, wire.NewConn(server, wire.Options{}), file, func(int) {}, func() int64 { return 0 })
+			})
+			return wire.NewConn(client, wire.Options{}), nil
+		}
+		guest, loaded := newFakeGuest(t, size), make(chan struct{})
+		p := StartMemoryPull(MemoryPullConfig{Memory: guest, Size: size, DevicesLoaded: loaded, Dial: dial, Log: slog.New(slog.DiscardHandler)})
+		defer p.Close()
+		p.StartBackgroundFetch()
+		synctest.Wait()
+		guest.fault(zeroPage)
+		if synctest.Wait(); !guest.HasSent(zeroPage) {
+			t.Error("a device waits for its page for ever")
+		}
+		if close(loaded); p.Err() != nil {
+			t.Error(p.Err())
+		}
+	})
+}

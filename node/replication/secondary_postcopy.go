@@ -136,7 +136,8 @@ func (s PostCopyEndpoint) loadDevices(ctx context.Context, a *incomingMigration,
 	if err != nil {
 		return err
 	}
-	p := s.newPull(feed, a.memory)
+	loaded := make(chan struct{})
+	p := s.newPull(feed, a.memory, loaded)
 	if !a.setPull(p, deviceState.Ran) {
 		p.Close()
 		return errors.New("the incoming QEMU exited")
@@ -145,6 +146,7 @@ func (s PostCopyEndpoint) loadDevices(ctx context.Context, a *incomingMigration,
 	if err := m.AwaitPostcopyLoaded(ctx); err != nil {
 		return err
 	}
+	close(loaded)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.loaded = true
@@ -188,9 +190,9 @@ func (s PostCopyEndpoint) fetchVideoMemory(ctx context.Context, a *incomingMigra
 }
 
 // newPull creates the postcopy.MemoryPull that fetches the guest's memory from the source.
-func (s PostCopyEndpoint) newPull(feed postcopy.GuestMemory, memory records.IncomingPostCopy) *postcopy.MemoryPull {
+func (s PostCopyEndpoint) newPull(feed postcopy.GuestMemory, memory records.IncomingPostCopy, devicesLoaded <-chan struct{}) *postcopy.MemoryPull {
 	return postcopy.StartMemoryPull(postcopy.MemoryPullConfig{
-		Memory: feed, Size: int64(s.guest.Spec().RAMSize()), ReconnectTimeout: postCopyStallTimeout, Log: s.guest.Log,
+		Memory: feed, Size: int64(s.guest.Spec().RAMSize()), DevicesLoaded: devicesLoaded, ReconnectTimeout: postCopyStallTimeout, Log: s.guest.Log,
 		Dial: func(ctx context.Context) (*wire.Conn, error) {
 			return s.dialPages(ctx, records.PostCopyPagesRequest{Token: memory.Token})
 		},
@@ -342,7 +344,7 @@ func (s PostCopyEndpoint) ResumeMemoryPull(ctx context.Context, qemuPID int) (*p
 	if err != nil {
 		return nil, err
 	}
-	p := s.newPull(feed, *now.LocalState().PostCopy)
+	p := s.newPull(feed, *now.LocalState().PostCopy, nil)
 	p.StartBackgroundFetch()
 	return p, nil
 }
