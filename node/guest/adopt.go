@@ -110,7 +110,7 @@ func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status g
 	}
 	m := &state.Machine{
 		Machine: vm.NewMachine(g.host.Platform, g.Spec(), g.Layout, client),
-		Epoch:   status.Epoch, StartedByPreviousAgent: true, StopLeaseForwarding: g.host.runner.ForwardLeaseToGuard(g.Guest, client, status.Epoch),
+		Epoch:   status.Epoch, StartedByPreviousAgent: true, StopLeaseForwarding: g.host.runner.ForwardLeaseToAdoptedGuard(g.Guest, client, status),
 	}
 	memoryComplete, err := g.resumePostCopy(ctx, m)
 	if err == nil {

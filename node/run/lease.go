@@ -37,11 +37,17 @@ const frozenGuardTimeout = 10 * time.Second
 // soon as the guard exists, because QEMU may take longer to start than a lease lasts. The returned
 // function stops the forwarding and waits for it to end.
 func (r *Runner) ForwardLeaseToGuard(g *state.Guest, guardClient vm.Guard, epoch uint64) (stop func()) {
+	return r.ForwardLeaseToAdoptedGuard(g, guardClient, guard.Status{Epoch: epoch, Deadline: guardClient.LaunchConfig().DeadlineNS})
+}
+
+// ForwardLeaseToAdoptedGuard is like ForwardLeaseToGuard for a guard that has reported status. The deadline of its launch has
+// long passed, so one slow answer would get a guest with a valid lease killed.
+func (r *Runner) ForwardLeaseToAdoptedGuard(g *state.Guest, guardClient vm.Guard, status guard.Status) (stop func()) {
 	return task.Start(context.Background(), func(ctx context.Context) {
 		defer r.WatchGuard(guardClient.LaunchConfig())()
 		var sent int64
 		// enforced is the last deadline that the guard accepted, or 0 once it has passed and the agent has checked the freeze.
-		enforced := guardClient.LaunchConfig().DeadlineNS
+		enforced := status.Deadline
 		isolation := guardClient.LaunchConfig().Isolation
 		expiry := time.NewTimer(0)
 		defer expiry.Stop()
@@ -51,7 +57,7 @@ func (r *Runner) ForwardLeaseToGuard(g *state.Guest, guardClient vm.Guard, epoch
 				isolation = wanted
 				updateIsolation(ctx, g, guardClient, wanted)
 			}
-			if s.Epoch() == epoch && s.LeaseDeadline() != sent && s.LeaseDeadline() > boottime.NowNS() {
+			if s.Epoch() == status.Epoch && s.LeaseDeadline() != sent && s.LeaseDeadline() > boottime.NowNS() {
 				if err := r.renew(ctx, g, guardClient, s, enforced); err == nil {
 					sent, enforced = s.LeaseDeadline(), s.LeaseDeadline()
 				}
@@ -62,7 +68,7 @@ func (r *Runner) ForwardLeaseToGuard(g *state.Guest, guardClient vm.Guard, epoch
 			select {
 			case <-changed:
 			case <-expiry.C:
-				if enforced != 0 {
+				if enforced != 0 && enforced != guard.NoLeaseDeadline {
 					r.verifyFrozen(ctx, g, guardClient)
 					sent, enforced = 0, 0
 				}

@@ -6,11 +6,13 @@ import (
 	"log/slog"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"vmctl/ha"
 	"vmctl/node/run/runtest"
 	"vmctl/node/state/statetest"
+	"vmctl/vm"
 	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 )
@@ -143,5 +145,34 @@ func TestArmedLeaseIsShorter(t *testing.T) {
 		if s, err := client.Status(t.Context()); err != nil || s.Deadline != c.want {
 			t.Errorf("arm %d: %+v, %v, want the deadline %d", c.arm, s, err, c.want)
 		}
+	}
+}
+
+// countingGuard counts the queries of its status.
+type countingGuard struct {
+	vm.Guard
+	queries int
+}
+
+func (*countingGuard) Done() <-chan struct{} { return nil }
+
+func (*countingGuard) LaunchConfig() guard.LaunchConfig { return guard.LaunchConfig{DeadlineNS: 1} }
+
+func (g *countingGuard) Status(context.Context) (guard.Status, error) {
+	g.queries++
+	return guard.Status{}, guard.ErrGone
+}
+
+// A guard that is asked has 100 ms to answer, or its guest is killed.
+func TestGuardIsNotQuestionedWhileItsLeaseLasts(t *testing.T) {
+	for deadline, want := range map[int64]int{boottime.NowNS() + int64(time.Hour): 0, guard.NoLeaseDeadline: 0, 1: 1} {
+		synctest.Test(t, func(t *testing.T) {
+			client, runner := new(countingGuard), &Runner{WatchGuard: func(guard.LaunchConfig) func() { return func() {} }}
+			stop := runner.ForwardLeaseToAdoptedGuard(statetest.NewGuest(t, "a").Guest, client, guard.Status{Epoch: 3, Deadline: deadline})
+			<-time.After(time.Minute)
+			if stop(); client.queries != want {
+				t.Errorf("with the deadline %d, the guard was asked %d times, want %d", deadline, client.queries, want)
+			}
+		})
 	}
 }
