@@ -64,7 +64,12 @@ func (s *Primary) resyncStopped(ctx context.Context, sizes []records.DiskSize, i
 	if len(sizes) == 0 {
 		err = s.connectOffline(ctx, nil, isEligible, nil)
 	} else if err = s.copyDisks(ctx, sizes, isEligible, progress); err == nil {
-		s.awaitCleanReplica(ctx)
+		if !s.awaitCleanReplica(ctx) && s.guest.State().Record().Migration != nil { // the destination may have lost power
+			if err := s.copyDisks(ctx, sizes, isEligible, progress); err != nil {
+				return err
+			}
+			s.awaitCleanReplica(ctx)
+		}
 		err = s.checkImagesUnedited(ctx)
 	}
 	if err != nil {
@@ -77,13 +82,15 @@ func (s *Primary) resyncStopped(ctx context.Context, sizes []records.DiskSize, i
 // awaitCleanReplica waits until the partner has marked its replica clean. If it took the guest over before that and
 // lost power, it could not vouch for all writes, and this node would keep its disks as diverged. That is all that a
 // failure here risks.
-func (s *Primary) awaitCleanReplica(ctx context.Context) {
+func (s *Primary) awaitCleanReplica(ctx context.Context) (ok bool) {
 	if !s.host.Peers.Info(s.ReplicaNode()).ChecksReplicas {
-		return
+		return true
 	}
-	if err := s.callReplicaCheck(ctx, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch(), AwaitsClean: true}); err != nil {
+	err := s.callReplicaCheck(ctx, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch(), AwaitsClean: true})
+	if err != nil {
 		s.guest.Log.Info("the partner has not confirmed that its replica is marked clean", "reason", err)
 	}
+	return err == nil
 }
 
 // copyDisks resyncs all disks with the replica. Unless that is eligible for failover, it reconnects as often as necessary.

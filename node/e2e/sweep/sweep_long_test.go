@@ -98,6 +98,7 @@ var formerFailures = []string{
 	"2/clone-elsewhere/dead-b/b:node:commit:state.Guest.UpdateLocalStateIf:5",
 	"2/disk-remove-stopped/cut-ab/b:node:sync:state/guests/_/disks/data.raw:1",
 	"2/unprotect/cut-ab/tidied",
+	"3/clone-elsewhere/dead-b/b:node:send:mirror.StreamFailure@a:1",
 	"3/instant-restore-stopped/cut-a/a:node:commit:state.Guest.updateRecord:4",
 }
 
