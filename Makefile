@@ -165,7 +165,7 @@ newer-qemu: deps
 	packaging/newerqemu/unpack.sh $(NEWER)
 
 .PHONY: unit-long
-unit-long: PACKAGES += btrfs-progs
+unit-long: PACKAGES += btrfs-progs lintian gnupg apt-utils createrepo-c dnf
 unit-long: deps s3 newer-qemu
 	$(RACETEST) -tags long -p 2 $(call tagged,$(call without,./...,$(PURE) $(E2E)))
 
@@ -373,10 +373,15 @@ bench-postgres: deps guest
 	@test -d $(PGBENCH) || $(call unpack,postgresql-15,$(PGBENCH))
 	PATH=$(PGBENCH)/usr/lib/postgresql/15/bin:$$PATH go run ./packaging/bench postgres $(POSTGRES)
 
+# REPOSITORY=DIR KEY=GPG-KEY also adds the packages to a signed apt and dnf repository.
+PUBLISH = packaging/package/repository.sh "$(REPOSITORY)" "$(KEY)"
 .PHONY: package
 package:
+	@$(if $(REPOSITORY),packaging/testenv/install.sh gnupg apt-utils createrepo-c rpm && $(PUBLISH))
+	@echo "compiling the package builder" >&2
 	@rm -rf dist/vmctl_*.deb dist/vmctl-*.rpm dist/witness
 	go run ./packaging/package/build -version "$(VERSION)" -out dist
+	@$(if $(REPOSITORY),$(PUBLISH) dist/vmctl_*.deb dist/vmctl-*.rpm dist/witness/*.deb dist/witness/*.rpm)
 
 .PHONY: fuzz
 fuzz:

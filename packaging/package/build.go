@@ -80,6 +80,7 @@ func prepareBuild(ctx context.Context, opts *BuildOptions, files []string) (p Bu
 	if p.Version, err = packageVersion(opts.Version); err != nil {
 		return p, "", date, err
 	}
+	fmt.Fprintln(opts.Log, "collecting the licences of the libraries")
 	notices, err := thirdPartyLicences(ctx, opts.ModuleRoot)
 	if err != nil {
 		return p, "", date, err
@@ -88,7 +89,10 @@ func prepareBuild(ctx context.Context, opts *BuildOptions, files []string) (p Bu
 		return p, "", date, fmt.Errorf("create the staging directory: %w", err)
 	}
 	err = errors.Join(os.MkdirAll(opts.OutputDir, 0o755), os.WriteFile(filepath.Join(stage, "THIRD-PARTY"), notices, 0o644))
-	for _, name := range files {
+	changelog := fmt.Appendf(nil, "vmctl (%s) stable; urgency=medium\n\n  * See CHANGELOG.md in the package vmctl.\n\n -- The vmctl authors <vmctl@localhost>  %s\n",
+		p.Version, date.UTC().Format(time.RFC1123Z))
+	err = errors.Join(err, writeGzipped(filepath.Join(stage, "changelog.gz"), changelog))
+	for _, name := range append([]string{"packaging/package/files/lintian-overrides"}, files...) {
 		err = errors.Join(err, copyFile(filepath.Join(opts.ModuleRoot, name), filepath.Join(stage, filepath.Base(name)), 0o644))
 	}
 	return p, stage, date, err
@@ -115,14 +119,15 @@ func populateStage(ctx context.Context, o BuildOptions, stage string, date time.
 	if err != nil {
 		return err
 	}
+	return writeGzipped(filepath.Join(stage, "vmctl.8.gz"), page)
+}
+
+func writeGzipped(path string, data []byte) error {
 	var compressed bytes.Buffer
 	z, _ := gzip.NewWriterLevel(&compressed, gzip.BestCompression) // the gzip header has no name or timestamp, so the output is reproducible
-	_, _ = z.Write(page)
+	_, _ = z.Write(data)
 	_ = z.Close()
-	if err := os.WriteFile(filepath.Join(stage, "vmctl.8.gz"), compressed.Bytes(), 0o644); err != nil {
-		return fmt.Errorf("write the manual page: %w", err)
-	}
-	return nil
+	return os.WriteFile(path, compressed.Bytes(), 0o644)
 }
 
 // targetEnv makes go build and go list use the platform of the .deb and .rpm, linux/amd64.
@@ -133,6 +138,7 @@ var targetEnv = []string{"CGO_ENABLED=0", "GOOS=linux", "GOARCH=amd64", "GOAMD64
 const noDWARFFlag = "-gcflags=all=-dwarf=false"
 
 func compile(ctx context.Context, o BuildOptions, program, mainPackage string, env ...string) error {
+	fmt.Fprintln(o.Log, "compiling", mainPackage, strings.Join(env, " "), "(minutes, the first time)")
 	// Without -buildvcs=false, an untracked file would change the binary.
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-buildvcs=false", noDWARFFlag,
 		"-ldflags", "-s -w -X vmctl/node/version.override="+o.Version, "-o", program, mainPackage)
@@ -150,6 +156,7 @@ func runPackager(ctx context.Context, o BuildOptions, stage string, date time.Ti
 		return err
 	}
 	for packager, file := range map[string]string{"deb": p.Deb, "rpm": p.RPM} {
+		fmt.Fprintln(o.Log, "packing", filepath.Base(file))
 		absolute, err := filepath.Abs(file)
 		if err != nil {
 			return fmt.Errorf("build %s: %w", file, err)

@@ -92,7 +92,10 @@ func compareFiles(t *testing.T, what string, got, want map[string]string) {
 
 func TestDebContents(t *testing.T) {
 	want := expectedFiles(t)
-	want["/usr/share/doc/vmctl/copyright"] = "-rw-r--r--"
+	for _, file := range []string{"doc/vmctl/copyright", "doc/vmctl/changelog.gz", "lintian/overrides/vmctl"} {
+		want["/usr/share/"+file] = "-rw-r--r--"
+	}
+	want["/usr/share/lintian/"], want["/usr/share/lintian/overrides/"] = "drwxr-xr-x", "drwxr-xr-x"
 	for _, dir := range systemDirs {
 		want[dir] = "drwxr-xr-x"
 	}
@@ -132,7 +135,7 @@ func TestDebControl(t *testing.T) {
 	b := sharedBuild(t)
 	for field, want := range map[string]string{
 		"Package": "vmctl", "Version": testPackageVersion, "Architecture": "amd64", "Section": "admin", "Priority": "optional",
-		"Depends": "qemu-system-x86, qemu-utils, seabios, ca-certificates", "Recommends": "", "Pre-Depends": "",
+		"Depends": "qemu-system-x86, qemu-utils, seabios, ca-certificates, openssh-client", "Recommends": "", "Pre-Depends": "",
 	} {
 		if got := strings.TrimSpace(run(t, "dpkg-deb", "-f", b.Deb, field)); got != want {
 			t.Errorf("%s: %q, want %q", field, got, want)
@@ -175,7 +178,7 @@ func TestRPMHeader(t *testing.T) {
 		}
 	}
 	slices.Sort(requires)
-	if !slices.Equal(requires, []string{"(qemu-kvm or qemu-system-x86-core)", "ca-certificates", "qemu-img", "seabios-bin"}) {
+	if !slices.Equal(requires, []string{"(qemu-kvm or qemu-system-x86-core)", "ca-certificates", "openssh-clients", "qemu-img", "seabios-bin"}) {
 		t.Errorf("requires %q", requires)
 	}
 	run(t, "rpm", "--checksig", "--nosignature", b.RPM)

@@ -22,6 +22,8 @@ contents:
   - {dst: /usr/share/doc/vmctl-witness, type: dir, file_info: {mode: 0755}}
   - {src: LICENSE, dst: /usr/share/doc/vmctl-witness/LICENSE, file_info: {mode: 0644}}
   - {src: THIRD-PARTY, dst: /usr/share/doc/vmctl-witness/THIRD-PARTY, file_info: {mode: 0644}}
+  - {src: changelog.gz, dst: /usr/share/doc/vmctl-witness/changelog.gz, packager: deb, file_info: {mode: 0644}}
+  - {src: lintian-overrides, dst: /usr/share/lintian/overrides/vmctl-witness, packager: deb, file_info: {mode: 0644}}
   - {src: copyright, dst: /usr/share/doc/vmctl-witness/copyright, packager: deb, file_info: {mode: 0644}}
 
 scripts: {postinstall: witness-postinst, preremove: witness-prerm}

@@ -42,16 +42,18 @@ contents:
   - {src: ha/DESIGN.md, dst: /usr/share/doc/vmctl/ha/DESIGN.md, file_info: {mode: 0644}}
   - {src: docs, dst: /usr/share/doc/vmctl/docs, type: tree}
   - {src: THIRD-PARTY, dst: /usr/share/doc/vmctl/THIRD-PARTY, file_info: {mode: 0644}}
+  - {src: changelog.gz, dst: /usr/share/doc/vmctl/changelog.gz, packager: deb, file_info: {mode: 0644}}
+  - {src: lintian-overrides, dst: /usr/share/lintian/overrides/vmctl, packager: deb, file_info: {mode: 0644}}
   - {src: copyright, dst: /usr/share/doc/vmctl/copyright, packager: deb, file_info: {mode: 0644}}
 
-# ca-certificates is for HTTPS images and S3. It is a dependency, because the manual installs
-# without recommended packages.
+# ca-certificates is for HTTPS images and S3, and the SSH client for `vm ssh` and P2V. They are dependencies,
+# because the manual installs without recommended packages.
 overrides:
   deb:
-    depends: [qemu-system-x86, qemu-utils, seabios, ca-certificates]
+    depends: [qemu-system-x86, qemu-utils, seabios, ca-certificates, openssh-client]
     scripts: {postinstall: deb-postinst, preremove: deb-prerm, postremove: deb-postrm}
   rpm:
-    depends: [(qemu-kvm or qemu-system-x86-core), qemu-img, seabios-bin, ca-certificates]
+    depends: [(qemu-kvm or qemu-system-x86-core), qemu-img, seabios-bin, ca-certificates, openssh-clients]
     scripts: {postinstall: rpm-post, preremove: rpm-preun, postremove: rpm-postun}
 
 rpm:

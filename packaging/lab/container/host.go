@@ -101,7 +101,7 @@ func (h *Host) initPID(ctx context.Context) (int, error) {
 // upgrade.
 func BuildQEMUHostRootFS(ctx context.Context, cacheDir, debianSuite string) (dir string, err error) {
 	return BuildRootFS(ctx, cacheDir, debianSuite,
-		"systemd", "systemd-sysv", "dbus", "procps", "qemu-system-x86", "qemu-utils", "seabios", "ca-certificates", "needrestart")
+		"systemd", "systemd-sysv", "dbus", "procps", "qemu-system-x86", "qemu-utils", "seabios", "ca-certificates", "openssh-client", "needrestart")
 }
 
 // BootTimeout is long enough for a busy test machine.
