@@ -110,6 +110,9 @@ func (c *LeaseCore) liveOwnerBlocker(g *guest) (LeaseVerdict, func() string) {
 	if verdict, reason := c.leaseBlocker(g); verdict != "" {
 		return verdict, reason
 	}
+	if c.peerWithholds && g.lastGranted < c.peerBeatAt && c.cluster.Mode == ModeWitness {
+		return "", nil
+	}
 	// Any recent message proves that the owner is alive, even if its heartbeats are being lost.
 	owner := g.rec.Owner
 	if at := c.contact(owner).lastSeen; c.isReachable(owner) && (c.now-c.peerBeatAt <= c.timers.failureTimeout || c.now-at <= 2*Time(c.timing.Heartbeat)) {

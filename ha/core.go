@@ -33,6 +33,7 @@ type LeaseCore struct {
 	contacts      []contact // sorted by ID
 	peerUp        bool
 	peerBeatAt    Time // when the peer's last heartbeat arrived
+	peerWithholds bool // that heartbeat had Withholds
 	lastTick      Time
 	configuredAt  Time // last configuration change, or startup
 	timers        timers
@@ -238,7 +239,7 @@ func (c *LeaseCore) onHeartbeat(m Heartbeat) {
 	if !c.acceptSeq(m.From, m.Boot, m.Seq) {
 		return
 	}
-	c.peerBeatAt = c.now
+	c.peerBeatAt, c.peerWithholds = c.now, m.Withholds
 	c.peerSawBoot = c.peerSawBoot || m.To == c.boot
 	c.fence.peerSeen = true
 	if m.Cluster.newerThan(c.cluster) && c.clusterRefusal(m.Cluster) == "" {

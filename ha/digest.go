@@ -124,7 +124,7 @@ func (c *LeaseCore) StateDigest(now Time) string {
 	d := &digest{now: now, cap: max(c.timers.failureTimeout+Time(c.cluster.FenceDelay), Time(c.timing.StartupPeerWait)) + 1}
 	d.voter(&c.voter)
 	d.cluster(c.cluster)
-	d.flags(c.clusterStored, c.storedCluster == c.cluster, c.sendNow, c.peerUp, c.peerSawBoot, c.fence.peerSeen)
+	d.flags(c.clusterStored, c.storedCluster == c.cluster, c.sendNow, c.peerUp, c.peerSawBoot, c.fence.peerSeen, c.peerWithholds)
 	for _, n := range []uint64{c.seq, c.lastClaimID, c.lastArm, c.fence.lastID, c.fence.id, uint64(len(c.retry))} {
 		d.num(n)
 	}

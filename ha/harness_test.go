@@ -29,6 +29,7 @@ type harness struct {
 	storeFails  map[NodeID]bool // voters whose store fails
 	actions     map[NodeID][]Action
 	fenceDevice func(node NodeID) string // the fencing device's error; "" confirms the power-off
+	drilled     map[NodeID]bool          // the voters that get no renewals of the first epoch
 	log         strings.Builder
 	queue       []envelope
 }
@@ -145,6 +146,9 @@ func (b *harness) execute(id NodeID, list []Action) {
 		case EraseGuestRecord:
 			delete(b.disk[id], a.Guest)
 		case Send:
+			if heartbeat, ok := a.Message.(Heartbeat); ok && b.drilled[a.To] {
+				a.Message = heartbeat.WithoutRenewals(func(r GuestRecord) bool { return r.Epoch == 1 })
+			}
 			if !b.down[a.To] && !b.cut[[2]NodeID{id, a.To}] {
 				b.queue = append(b.queue, envelope{a.To, Received{Message: a.Message}})
 			}

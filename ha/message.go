@@ -1,5 +1,9 @@
 package ha
 
+import (
+	"slices"
+)
+
 // Message is one of Heartbeat, Ack, FailoverPreVote, FailoverPreVoteReply, OwnershipClaim and OwnershipClaimReply. Messages are plain data,
 // so any codec can encode them.
 type Message interface{ Sender() NodeID }
@@ -16,6 +20,8 @@ type Heartbeat struct {
 	Handovers []GuestRecord // switchovers that the new owner has not acknowledged yet
 	// Ceded passes ceded seats on to their next standby. A message with Ceded belongs to package seat, and has no other content.
 	Ceded []GuestRecord `msgpack:",omitempty"`
+	// Withholds is set during a drill: the sender omits some renewals on purpose, so that those guests fail over.
+	Withholds bool `msgpack:",omitempty"`
 }
 
 // Ack answers a Heartbeat.
@@ -177,3 +183,11 @@ const (
 	WrongEpoch                LeaseVerdict = "wrong-epoch"
 	StaleClaim                LeaseVerdict = "old-claim"
 )
+
+// WithoutRenewals returns the heartbeat of a drill for the selected guests. It keeps tombstones, because a voter drops those
+// that a heartbeat omits.
+func (m Heartbeat) WithoutRenewals(isWithheld func(GuestRecord) bool) Heartbeat {
+	kept := slices.DeleteFunc(slices.Clone(m.Renewals), func(r GuestRecord) bool { return !r.Gone && isWithheld(r) })
+	m.Renewals, m.Withholds = kept, m.Withholds || len(kept) < len(m.Renewals)
+	return m
+}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -32,6 +33,7 @@ type Driver struct {
 
 	leaseTime    atomic.Int64 // current lease duration
 	silenceLimit atomic.Int64 // see IsReachable
+	withheld     sync.Map     // epochs by UUID; see WithholdRenewals
 
 	// Once Run has started, only its goroutine uses the remaining fields.
 	handlers Handlers
@@ -276,7 +278,7 @@ func (d *Driver) execute(partner ha.NodeID, action ha.Action) {
 	switch a := action.(type) {
 	case ha.Send:
 		if !d.suppresses(partner, a) {
-			d.handlers.Send(partner, a.To, a.Message)
+			d.handlers.Send(partner, a.To, d.withoutWithheld(a.Message))
 		}
 	case ha.RenewLease:
 		a.Guest, a.Arm = uuidOf(a.Guest), d.publicArm(seat.Of(a.Guest), a.Arm)
