@@ -30,7 +30,7 @@ func (m *Monitor) Run(ctx context.Context) {
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
 	for _, watch := range []func(context.Context){
-		m.status.WatchProtection, m.watchMemory, m.watchSpace, m.watchPools, m.trimGuestLogs, m.watchBridges, m.watchPaths,
+		m.status.WatchProtection, m.watchMemory, m.watchSpace, m.watchPools, m.trimGuestLogs, m.watchBridges, m.watchPaths, m.watchArrays, m.watchDrives,
 	} {
 		watchers.Go(func() { watch(ctx) })
 	}

@@ -1,0 +1,48 @@
+package drives
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/fstest"
+)
+
+func TestDegradedArrays(t *testing.T) {
+	sysfs := fstest.MapFS{}
+	for name, text := range map[string]string{
+		"md0/md/degraded": "0", "md1/md/degraded": "1", "md1/md/level": "raid1", "md1/md/raid_disks": "2", "md1/md/sync_action": "recover",
+		"md2/md/level": "raid0", "md2/md/array_state": "broken", "md3/md/level": "raid0", "sda/size": "1",
+	} {
+		sysfs[name] = &fstest.MapFile{Data: []byte(text + "\n")}
+	}
+	want := []string{"/dev/md1 (raid1) lacks 1 of its 2 drives, and is being rebuilt", "/dev/md2 (raid0) has lost a drive"}
+	if got := DegradedArrays(sysfs); !slices.Equal(got, want) {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestFailingDrives(t *testing.T) {
+	const passed = `{"smart_status": {"passed": true}, `
+	var smart SMART
+	for _, step := range [][2]string{
+		{`{"smartctl": {"exit_status": 4}}`, "[]"},
+		{passed + `"ata_smart_attributes": {"table": [{"name": "Airflow_Temperature_Cel", "when_failed": "past"}]}}`, "[]"},
+		{passed + `"ata_smart_attributes": {"table": [{"name": "Current_Pending_Sector", "raw": {"value": 8}}]}}`, "8 unreadable sectors"},
+		{`{"smartctl": {"exit_status": 2}}`, "8 unreadable sectors"}, // it sleeps
+		{`{"model_name": "M", "serial_number": "S", "smart_status": {"passed": false}}`, "/dev/sda (M, serial number S) reports a failed health check"},
+		{passed + `"nvme_smart_health_information_log": {"percentage_used": 101}}`, "endurance"},
+		{passed + `"model_name": "new"}`, "[]"},
+	} {
+		smart.Run = func(_ context.Context, args ...string) []byte {
+			if slices.Contains(args, "--scan") {
+				return []byte(`{"devices": [{"name": "/dev/sda", "type": "scsi"}]}`)
+			}
+			return []byte(step[0])
+		}
+		if got := fmt.Sprint(smart.FailingDrives(t.Context())); !strings.Contains(got, step[1]) {
+			t.Errorf("%s: got %s, want %s", step[0], got, step[1])
+		}
+	}
+}

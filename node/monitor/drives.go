@@ -1,0 +1,38 @@
+package monitor
+
+import (
+	"context"
+	"os"
+	"strings"
+	"time"
+
+	"vmctl/node/drives"
+	"vmctl/node/task"
+	"vmctl/vm/wait"
+)
+
+const (
+	alarmDriveFailing = "drive-failing"
+	alarmRAIDDegraded = "raid-degraded"
+
+	raidCheckInterval = 10 * time.Second
+	// A SMART command stalls some drives for a moment, so it is rare, and stays out of the way of a host's start.
+	firstSMARTCheck    = time.Minute
+	smartCheckInterval = 30 * time.Minute
+)
+
+func (m *Monitor) watchArrays(ctx context.Context) {
+	task.Every(ctx, raidCheckInterval, func() {
+		problems := drives.DegradedArrays(os.DirFS("/sys/block"))
+		m.Alarms.RaiseOrClear(alarmRAIDDegraded, "", len(problems) > 0, strings.Join(problems, "; ")+"; `mdadm --detail` names the drive to replace")
+	})
+}
+
+func (m *Monitor) watchDrives(ctx context.Context) {
+	smart := drives.SMART{Run: drives.RunSmartctl}
+	for pause := firstSMARTCheck; wait.Sleep(ctx, pause); pause = smartCheckInterval {
+		if problems := smart.FailingDrives(ctx); ctx.Err() == nil {
+			m.Alarms.RaiseOrClear(alarmDriveFailing, "", len(problems) > 0, strings.Join(problems, "; ")+"; drain this node and replace the drive")
+		}
+	}
+}
