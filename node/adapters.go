@@ -114,3 +114,13 @@ func (a agentForGuests) OpenBackupStore(ctx context.Context, target string) (*sn
 func (a agentForGuests) RestoreLatestSnapshot(uuid string, before time.Time) {
 	a.n.tasks.Go(func() { a.n.restorer.RollBackCrashedGuest(a.ctx, uuid, before) })
 }
+
+// powerAPI makes a guest's pending changes before a user starts it.
+type powerAPI struct {
+	*guests.Power
+	pending guests.PendingChanges
+}
+
+func (p powerAPI) Act(ctx context.Context, guestName string, verb api.LifecycleOperation, options api.LifecycleOptions) (api.VM, error) {
+	return p.pending.Act(ctx, guestName, verb, options)
+}

@@ -34,6 +34,7 @@ import (
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/membership"
 	"vmctl/node/service/migration"
+	"vmctl/node/service/selftest"
 	"vmctl/node/service/snapshots"
 	"vmctl/node/service/status"
 	"vmctl/node/service/storage"
@@ -249,6 +250,7 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 	p.uplinks = uplinks.New(n.base, p.uplinkMonitor)
 	n.trail = &audit.Trail{Journal: n.base.Journal, LookupGuestSpec: n.base.Guests.LookupSpec}
 	console := n.newWebConsole()
+	console.BackupLocations = p.catalog.Locations
 	p.self = status.NewHost(n.base, n.config.Version, n.listener, console, n.notifier, p.watchdog, n.hardware, p.storage, p.uplinks)
 
 	b := &n.backend
@@ -323,8 +325,10 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	p.migrator = migration.NewMigrator(n.base, n.core, n.hardware, p.capacity, p.storage, p.uplinks, p.topology, p.power)
 	n.drainer = migration.NewDrainer(n.base, p.capacity, p.uplinks, p.topology, p.migrator, n.config.ShutdownTimeout, n.config.Host)
 
+	pending := guests.PendingChanges{Editor: p.editor, Creator: p.creator, Power: p.power, AddDisk: diskEditor.AddDisk}
 	b, all := &n.backend, guestAPI{p.creator, p.editor, p.remover, p.viewer, n.diverged}
-	b.Machines, b.Editor, b.Operator, b.Promoter, b.Registrar = all, all, p.power, p.power, registrar
+	b.Machines, b.Editor, b.Operator, b.Promoter, b.Registrar = all, all, powerAPI{p.power, pending}, p.power, registrar
+	b.Pending = pending
 	b.Observer, b.Alarmer, b.Logins, b.StoredJobs = p.status, p.status, p.status, p.status
 	b.Launcher = guests.Launcher{Creator: p.creator, Power: p.power}
 	b.Fitter, b.Resizer, b.DiskMover = hardwareAPI{p.editor, diskEditor}, diskEditor, diskMover
@@ -374,8 +378,10 @@ func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 	b := &n.backend
 	b.Measurer, b.OthersMeasurer, b.Historian, b.Balancer = usage, usage, history, balancer
 	b.Forecaster = p.status
-	b.Support = status.NewSupport(n.base, n.config, n.devices, p.storage, p.status, p.targets.Places)
-	n.run(watcher.Run, balancer.Run, balancer.RunLoadBalancedServices,
+	selftests := selftest.New(n.base, n.db, api.NewClient(n.APISocketPath()))
+	b.Selftester, b.Driller = selftests, guests.Driller{Power: p.power, Core: n.core, Status: p.status}
+	b.Support = status.NewSupport(n.base, n.config, n.devices, p.storage, p.status, p.targets.Places, selftests)
+	n.run(watcher.Run, selftests.Run, balancer.Run, balancer.RunLoadBalancedServices,
 		func(ctx context.Context) { watcher.RecordLoad(ctx, history, n.config.Thresholds) })
 	if n.config.Metrics != "" {
 		n.run((&metrics.Server{Addr: n.config.Metrics, Source: usage.WithCachedStats(), Alarm: n.alarm("metrics"), Log: n.log}).Run)

@@ -150,10 +150,10 @@ func TestSummaries(t *testing.T) {
 		"1 of 1 protected guests will fail over if their host dies, and 1 stopped guest can be started on its partner": func(s *Site) {
 			add(s, "spare", func(g *Guest) { g.Run = false })
 		},
-		"1 of 1 protected guests will fail over if their host dies. Stopped guests have no protection until b is upgraded": func(s *Site) {
+		"1 of 1 protected guests will fail over if their host dies; stopped guests have no protection until b is upgraded": func(s *Site) {
 			add(s, "spare", func(g *Guest) { g.Run, g.OlderHost = false, "b" })
 		},
-		"1 of 1 protected guests will fail over if their host dies. The shared storage san must be redundant itself": func(s *Site) {
+		"1 of 1 protected guests will fail over if their host dies; the shared storage san must be redundant itself": func(s *Site) {
 			s.Guests[0].SharedPools = []string{"san", "san"}
 		},
 		"no guest has protection":                                     func(s *Site) { s.Guests[0].Level = ha.LevelNone },
@@ -163,15 +163,15 @@ func TestSummaries(t *testing.T) {
 			add(s, "till", func(g *Guest) { g.Covers = ha.LevelNone })
 		},
 		"web is frozen, because its lease has ended": func(s *Site) { freeze(&s.Guests[0]) },
-		"2 guests are frozen. db is frozen, because its lease has ended": func(s *Site) {
+		"2 guests are frozen; db is frozen, because its lease has ended": func(s *Site) {
 			freeze(&s.Guests[0])
 			add(s, "db", freeze)
 		},
-		"web may be down, because its host a is unreachable. It does not fail over automatically; you can start it on b": func(s *Site) {
+		"web may be down, because its host a is unreachable; it does not fail over automatically, but you can start it on b": func(s *Site) {
 			add(s, "db", freeze)
 			s.Guests[0].OwnerSilent, s.Guests[0].Promotion = true, &Promotion{Host: "b"}
 		},
-		"b hears nobody. It cannot tell whether web runs on a": func(s *Site) {
+		"b hears nobody; it cannot tell whether web runs on a": func(s *Site) {
 			s.Guests[0].OwnerSilent, s.Guests[0].Promotion = true, &Promotion{Host: "b", CutOff: "b hears nobody"}
 		},
 	} {
@@ -282,6 +282,18 @@ func TestAlarmSparesShortRisks(t *testing.T) {
 	} {
 		if now, text = now.Add(Grace), watch.Alarm(now, step.risks, text != ""); text != step.want {
 			t.Errorf("step %d: %q, want %q", i, text, step.want)
+		}
+	}
+}
+
+func TestHeadlineIsOnePlainSentence(t *testing.T) {
+	for reason, want := range map[string]string{
+		"web cannot fail over: b is full: write /srv: no space": "web cannot fail over: b is full",
+		"web is frozen: nobody confirms epoch 3":                "web is frozen",
+		"web is down. See the log":                              "web is down",
+	} {
+		if got := headline(reason); got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }

@@ -35,17 +35,29 @@ func (s Site) Judge() (v Verdict) {
 	}
 	switch {
 	case len(atRisk) > 0 && describeOutage(atRisk) != "":
-		v.Summary = describeOutage(atRisk)
+		v.Summary = headline(describeOutage(atRisk))
 	case len(s.Hosts) < 2:
 		v.Summary = "this node has no peer, so there is no failover when it dies"
 	case len(guests) == 0:
 		v.Summary = "no guest has protection"
 	case len(atRisk) > 0:
-		v.Summary = fmt.Sprintf("%d of %d protected guests have their full protection; %s", len(guests)-len(atRisk), len(guests), v.Risks[0].Sentence())
+		v.Summary = fmt.Sprintf("%d of %d protected guests have their full protection; %s", len(guests)-len(atRisk), len(guests),
+			headline(v.Risks[0].Sentence()))
 	default:
 		v.Protected, v.Summary = true, describeProtection(guests)
 	}
 	return v
+}
+
+// headline shortens a reason, which may quote a chain of errors, to one plain sentence. Verdict.Risks has the whole text.
+func headline(reason string) string {
+	sentence, _, _ := strings.Cut(reason, ". ")
+	claim, causes, hasCause := strings.Cut(sentence, ": ")
+	cause, _, _ := strings.Cut(causes, ": ")
+	if !hasCause || strings.Contains(cause, "epoch") || strings.Count(cause, "(") != strings.Count(cause, ")") {
+		return claim
+	}
+	return claim + ": " + cause
 }
 
 // Sentence returns the reason of a Lost outcome with the guest's name as its subject.
@@ -62,14 +74,14 @@ func describeOutage(atRisk []Guest) string {
 	frozen := len(slices.DeleteFunc(slices.Clone(atRisk), func(g Guest) bool { return !g.Frozen }))
 	switch p := first.Promotion; {
 	case p != nil && first.OwnerSilent && p.CutOff != "":
-		return fmt.Sprintf("%s. It cannot tell whether %s runs on %s", p.CutOff, first.Name, first.Owner)
+		return fmt.Sprintf("%s; it cannot tell whether %s runs on %s", p.CutOff, first.Name, first.Owner)
 	case p != nil && first.OwnerSilent:
-		return fmt.Sprintf("%s may be down, because its host %s is unreachable. It does not fail over automatically; you can start it on %s",
+		return fmt.Sprintf("%s may be down, because its host %s is unreachable; it does not fail over automatically, but you can start it on %s",
 			first.Name, first.Owner, p.Host)
 	case frozen == 1:
 		return first.Name + strings.TrimPrefix(first.Down, "it")
 	case frozen > 1:
-		return fmt.Sprintf("%d guests are frozen. %s%s", frozen, first.Name, strings.TrimPrefix(first.Down, "it"))
+		return fmt.Sprintf("%d guests are frozen; %s%s", frozen, first.Name, strings.TrimPrefix(first.Down, "it"))
 	}
 	return ""
 }
@@ -104,13 +116,13 @@ func describeProtection(guests []Guest) string {
 	}
 	text := cmp.Or(strings.Join(parts, ", and "), "no protected guest runs")
 	if unflushed != "" {
-		text += ". Until " + unflushed + " is upgraded, its replicas can lose the last second of writes if it loses power together with their owner"
+		text += "; until " + unflushed + " is upgraded, its replicas can lose the last second of writes if it loses power together with their owner"
 	}
 	if older != "" {
-		text += ". Stopped guests have no protection until " + older + " is upgraded"
+		text += "; stopped guests have no protection until " + older + " is upgraded"
 	}
 	if slices.Sort(pools); len(pools) > 0 {
-		text += ". The shared storage " + strings.Join(slices.Compact(pools), ", ") + " must be redundant itself"
+		text += "; the shared storage " + strings.Join(slices.Compact(pools), ", ") + " must be redundant itself"
 	}
 	return text
 }

@@ -22,14 +22,14 @@ func (a *CheckWarnings) force(text string) {
 	a.Forced = append(a.Forced, text)
 }
 
-// maxGuests is how many guests a cluster may define. It is slightly below a witness's limit of
+// MaxGuests is how many guests a cluster may define. It is slightly below a witness's limit of
 // 1,024 lease records per cluster, to leave room for guests that are being created or removed.
-const maxGuests = 1016
+const MaxGuests = 1016
 
 // CheckNewGuest rejects a new guest that could never run on this host, or that would exceed
-// maxGuests. The memory of other guests is ignored, because a stopped guest uses none.
+// MaxGuests. The memory of other guests is ignored, because a stopped guest uses none.
 func (p Cluster) CheckNewGuest(operation string, spec specs.Spec, ramDir string) error {
-	if len(p.Guests) >= maxGuests {
+	if len(p.Guests) >= MaxGuests {
 		return model.Errorf(model.Conflict, "%s %s: %d guests are defined, which is the limit", operation, spec.Name, len(p.Guests)).
 			WithHint("Remove a guest first (see `vmctl vm ls`).")
 	}

@@ -1,9 +1,15 @@
 package api
 
 import (
+	"cmp"
 	"encoding/json"
 	"net/http"
+	"net/url"
 	"reflect"
+	"strconv"
+	"strings"
+
+	"vmctl/vm/parse"
 )
 
 // request is an HTTP request as a route's handler sees it.
@@ -127,14 +133,38 @@ func onOwner(e endpoint) endpoint {
 
 // handler binds the route's endpoint to a backend.
 func (e Route) handler(b *Backend) http.HandlerFunc {
-	local := limitUploadStalls(func(w http.ResponseWriter, r *http.Request) { e.serve(b, w, request{r, r.URL.Query().Get}) })
+	local := SuperviseUpload(func(w http.ResponseWriter, r *http.Request) { e.serve(b, w, request{r, r.URL.Query().Get}) })
 	if e.ChangesState() && !e.longLived {
 		local = b.asJob(e.summary, local)
 	}
 	if e.forwarded {
 		local = b.forwardToOwner(local)
 	}
-	return b.takeOverFirst(e.Pattern, local)
+	local = b.takeOverFirst(e.Pattern, local)
+	return func(w http.ResponseWriter, r *http.Request) {
+		query, err := e.CanonicalQuery(r.URL.Query())
+		if err != nil {
+			b.writeError(w, r, err)
+			return
+		}
+		r = r.Clone(r.Context())
+		r.URL.RawQuery = query.Encode()
+		local(w, r)
+	}
+}
+
+// CanonicalQuery writes the route's switches as true or false, and refuses one that is neither. Otherwise dry_run=True would not be a dry run.
+func (e Route) CanonicalQuery(query url.Values) (url.Values, error) {
+	for name := range strings.FieldsSeq(e.query) {
+		if name, isSwitch := strings.CutSuffix(name, "?"); isSwitch && query.Get(name) != "" {
+			on, err := parse.Bool(cmp.Or(map[string]string{"0": "false", "1": "true"}[query.Get(name)], query.Get(name)))
+			if err != nil {
+				return query, Errorf(Usage, "%s: %v", name, err)
+			}
+			query.Set(name, strconv.FormatBool(on))
+		}
+	}
+	return query, nil
 }
 
 func (b *Backend) writeJSON(w http.ResponseWriter, r *http.Request, value any) {

@@ -41,7 +41,7 @@ func httpStatus(c Code) int {
 		return http.StatusConflict
 	case Unreachable:
 		return http.StatusBadGateway
-	case Unsafe:
+	case Unsafe, Forbidden:
 		return http.StatusForbidden
 	}
 	return http.StatusInternalServerError

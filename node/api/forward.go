@@ -162,7 +162,7 @@ func (b *Backend) forwardToNode(local http.Handler) http.Handler {
 		}
 		proxy := b.proxy(peer)
 		proxy.Rewrite = func(p *httputil.ProxyRequest) { p.SetURL(&url.URL{Scheme: "http", Host: "peer"}) }
-		limitUploadStalls(func(w http.ResponseWriter, r *http.Request) {
+		SuperviseUpload(func(w http.ResponseWriter, r *http.Request) {
 			b.forward(w, r, proxy, "node "+name, func() (http.RoundTripper, error) { return b.Peers.RouteToNode(name) })
 		})(w, r)
 	})

@@ -95,6 +95,8 @@ type RenameOptions struct {
 type SpecPreview struct {
 	Current *specs.Spec `json:"current"` // null if the guest does not exist
 	Spec    specs.Spec  `json:"spec"`    // with all defaults
+	// Next is the spec with the pending changes, and without the patch. It is omitted if there are none.
+	Next *specs.Spec `json:"next,omitempty"`
 	// NeedsRestart says why the change is possible only while the guest is stopped.
 	NeedsRestart string `json:"needs_restart,omitempty"`
 	// CannotRestart says why a running guest would lack the capacity to start again. --force skips that check.

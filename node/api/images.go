@@ -107,14 +107,25 @@ func (u *uploadReader) Read(p []byte) (int, error) {
 // uploadIdleTimeout ends an upload whose client has stopped sending.
 const uploadIdleTimeout = time.Minute
 
-// limitUploadStalls makes a read of an upload fail after uploadIdleTimeout, and as soon as the request is cancelled.
-func limitUploadStalls(next http.HandlerFunc) http.HandlerFunc {
+// uploadLinger is how long the rest of a refused upload is discarded. If the connection closed at once, the client or a proxy
+// would report its failed write instead of the refusal.
+const uploadLinger = 3 * time.Second
+
+// SuperviseUpload makes a read of an upload fail after uploadIdleTimeout, and as soon as the request is cancelled. It also
+// gets an early response through to the client.
+func SuperviseUpload(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if IsUpload(r) && r.ContentLength != 0 {
-			body := &deadlineBody{ReadCloser: r.Body, control: http.NewResponseController(w)}
-			expire := func() { body.setDeadline(time.Unix(1, 0), true) }
-			defer expire() // otherwise the server waits for the rest of a refused upload before it responds
-			defer context.AfterFunc(r.Context(), expire)()
+			control := http.NewResponseController(w)
+			body := &deadlineBody{ReadCloser: r.Body, control: control}
+			_ = control.EnableFullDuplex() // otherwise the server waits for more of a refused upload before it responds
+			w.Header().Set("Connection", "close")
+			defer func() {
+				if body.setDeadline(time.Now().Add(uploadLinger), true) && control.Flush() == nil {
+					_, _ = io.Copy(io.Discard, body.ReadCloser) // ends when the client has read the response and hangs up
+				}
+			}()
+			defer context.AfterFunc(r.Context(), func() { body.setDeadline(time.Unix(1, 0), true) })()
 			r = r.WithContext(r.Context())
 			r.Body = body
 		}
@@ -128,22 +139,29 @@ type deadlineBody struct {
 	control *http.ResponseController // nil once the deadline is final, because a proxy can read after its handler has returned
 }
 
+// Close leaves the body to the server, so that it can still be drained after a proxy has given up.
+func (b *deadlineBody) Close() error { return nil }
+
 func (b *deadlineBody) Read(p []byte) (int, error) {
 	b.setDeadline(time.Now().Add(uploadIdleTimeout), false)
 	n, err := b.ReadCloser.Read(p)
-	b.setDeadline(time.Time{}, err == io.EOF) // HTTP/2 would also count the time between reads
+	if err != nil && err != io.EOF {
+		b.setDeadline(time.Unix(1, 0), true)
+	}
+	b.setDeadline(time.Time{}, err != nil) // HTTP/2 would also count the time between reads
 	return n, err
 }
 
-func (b *deadlineBody) setDeadline(deadline time.Time, final bool) {
+func (b *deadlineBody) setDeadline(deadline time.Time, final bool) (isSet bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.control != nil {
+	if isSet = b.control != nil; isSet {
 		_ = b.control.SetReadDeadline(deadline) // fails only on a closed connection
 	}
 	if final {
 		b.control = nil
 	}
+	return isSet
 }
 
 // UploadImage stores size bytes as an image on the node.

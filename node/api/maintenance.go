@@ -38,6 +38,7 @@ type NodeShutdownResult struct {
 	Stay    []UnmigratedGuest `json:"stay"`    // guests that could not be stopped
 
 	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on their destination
+	Rebooted    []string          `json:"rebooted,omitempty"`     // those of Moved that were stopped here and booted there
 
 	Replicas *DrainedReplicas `json:"replicas,omitempty"` // omitted if there is no third node
 	Warnings []string         `json:"warnings,omitempty"`
@@ -84,6 +85,7 @@ type MaintenanceResult struct {
 	Stopped []UnmigratedGuest `json:"stopped,omitempty"` // stopped guests that were not migrated
 
 	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on their destination
+	Rebooted    []string          `json:"rebooted,omitempty"`     // those of Moved that were stopped here and booted there
 
 	Replicas *DrainedReplicas `json:"replicas,omitempty"` // set only by DrainWithReplicas
 	Warnings []string         `json:"warnings,omitempty"`

@@ -123,6 +123,9 @@ type Migrator interface {
 }
 
 func (b *Backend) migrate(r request, options MigrationOptions, onProgress func(Migration)) (Migration, error) {
+	if err := RequireAdmin(r.Context(), "migrate "+r.guest()+": protect changes its protection level"); err != nil && options.Protect {
+		return Migration{}, err
+	}
 	return b.Migrator.Migrate(r.Context(), r.guest(), options, onProgress)
 }
 

@@ -25,7 +25,7 @@ func Routes() []Route {
 	return slices.Concat([]Route{
 		// Status and high availability
 		{"GET /v1/status", Look, "show the protection status", "", returnsJSON((*Backend).showStatus)},
-		{"GET /v1/alarms", Look, "list the active alarms of both nodes", "", returnsJSON((*Backend).listAlarms)},
+		{"GET /v1/alarms", Look, "list the active alarms of all nodes", "", returnsJSON((*Backend).listAlarms)},
 		{"GET /v1/events", Look, "list events, or stream them with follow", "vm since after limit follow? peer?", streams[Event](jsonLines, (*Backend).events)},
 		{"GET /v1/ha", Look, "show the lease state of all guests", "", returnsJSON((*Backend).showHA)},
 		{"GET /v1/ha/{vm}", Look, "explain the placement of a guest", "", returnsJSON((*Backend).explainPlacement)},
@@ -49,7 +49,7 @@ func Routes() []Route {
 		{"POST /v1/node/unregistered/{vm}", Administer, "register a guest from its files", "", exchangesJSON((*Backend).register)},
 
 		// Storage pools
-		{"GET /v1/pools", Look, "list the storage pools of both nodes", "", returnsJSON((*Backend).listPools)},
+		{"GET /v1/pools", Look, "list the storage pools of all nodes", "", returnsJSON((*Backend).listPools)},
 		{"POST /v1/pools", Administer, "map a storage pool on this node", "", exchangesJSON((*Backend).addPool)},
 		{"DELETE /v1/pools", Administer, "remove this node's mapping of a storage pool", "name", returnsJSON((*Backend).removePool)},
 
@@ -57,7 +57,7 @@ func Routes() []Route {
 		{"GET /v1/cluster", Look, "show the cluster", "", returnsJSON((*Backend).showCluster)},
 		{"DELETE /v1/cluster", Administer, "leave the cluster", "", returnsJSON((*Backend).leaveCluster)},
 		{"POST /v1/cluster/init", Administer, "create a cluster", "", exchangesJSON((*Backend).initCluster)},
-		{"POST /v1/cluster/token", Administer, "create a join token for the other node", "", returnsJSON((*Backend).createJoinToken)},
+		{"POST /v1/cluster/token", Administer, "create a join token for another node", "", returnsJSON((*Backend).createJoinToken)},
 		{"POST /v1/cluster/join", Administer, "join a cluster", "", exchangesJSON((*Backend).joinCluster)},
 		{"POST /v1/cluster/grow", Administer, "turn a pair into a cluster that more nodes can join", "", exchangesJSON((*Backend).growCluster)},
 		{"POST /v1/cluster/shrink", Administer, "turn a cluster of two nodes into a pair", "", returnsJSON((*Backend).shrinkCluster)},
@@ -91,7 +91,7 @@ func Routes() []Route {
 		{"POST /v1/vms/{vm}/reset", Operate, "reset a guest", "", onOwner(returnsJSON(lifecycle(Reset)))},
 		{"POST /v1/vms/{vm}/pause", Operate, "pause a guest", "", onOwner(returnsJSON(lifecycle(Pause)))},
 		{"POST /v1/vms/{vm}/unpause", Operate, "resume a paused guest", "", onOwner(returnsJSON(lifecycle(Unpause)))},
-		{"POST /v1/vms/{vm}/migrate", Operate, "migrate a guest to the peer", "", onOwner(reportsProgress((*Backend).migrate))},
+		{"POST /v1/vms/{vm}/migrate", Operate, "migrate a guest to another node", "", onOwner(reportsProgress((*Backend).migrate))},
 		{"POST /v1/vms/{vm}/verify", Operate, "compare a guest with its replica", "", onOwner(reportsProgress((*Backend).verify))},
 		{"POST /v1/vms/{vm}/try-ft", Operate, "measure the overhead of fault tolerance for a guest", "", onOwner(reportsProgress((*Backend).measureFT))},
 		{"POST /v1/vms/{vm}/console", Operate, "connect to the serial console, with Upgrade: vmctl-console", "",
@@ -149,12 +149,25 @@ func Routes() []Route {
 		{"PUT " + uploadPath, Administer, "upload an image; the request body is the file", "name", returnsJSON((*Backend).uploadImage)},
 	}), optional(func(b *Backend) bool { return b.HostDevices != nil }, []Route{
 		{"GET /v1/devices", Look, "list the mappings of host devices", "", returnsJSON((*Backend).listDevices)},
-		{"GET /v1/devices/scan", Administer, "list the hardware that is plugged into both nodes", "", returnsJSON((*Backend).scanDevices)},
+		{"GET /v1/devices/scan", Administer, "list the hardware that is plugged into all nodes", "", returnsJSON((*Backend).scanDevices)},
 		{"POST /v1/devices", Administer, "map a host device", "", exchangesJSON((*Backend).addDevice)},
 		{"DELETE /v1/devices", Administer, "remove the mapping of a host device", "name", returnsJSON((*Backend).removeDevice)},
 	}), optional(func(b *Backend) bool { return b.Editor != nil }, []Route{
 		{"POST /v1/vms/{vm}/rename", Administer, "rename a guest", "", onOwner(exchangesJSON((*Backend).renameVM))},
 		{previewPattern, Administer, "show the outcome of a spec without applying it", "", onOwner(parsing[specs.Spec](returnsJSON((*Backend).previewVM)))},
+	}), optional(func(b *Backend) bool { return b.Pending != nil }, []Route{
+		{"PATCH /v1/vms/{vm}/pending", Administer, "change a guest now or at its next start", "force?",
+			onOwner(parsing[specs.Spec](returnsJSON((*Backend).changeOrDefer)))},
+		{"POST /v1/vms/{vm}/pending/disks", Administer, "add a disk now or at the next start", "force?",
+			onOwner(parsing[specs.Disk](returnsJSON((*Backend).addDiskOrDefer)))},
+		{"POST /v1/vms/{vm}/pending/nics", Administer, "add a NIC now or at the next start", "force?",
+			onOwner(parsing[specs.NIC](returnsJSON((*Backend).addNICOrDefer)))},
+		{"DELETE /v1/vms/{vm}/pending", Administer, "discard pending changes", "", onOwner(returnsJSON((*Backend).discardPending))},
+	}), optional(func(b *Backend) bool { return b.Selftester != nil }, []Route{
+		{"POST /v1/node/selftest", Administer, "test this node with a temporary guest", "", reportsProgress((*Backend).selftest)},
+		{"GET /v1/node/selftest", Look, "show the report of this node's last self-test", "", returnsJSON((*Backend).showSelftest)},
+	}), optional(func(b *Backend) bool { return b.Driller != nil }, []Route{
+		{"POST /v1/ha/{vm}/drill", Administer, "rehearse a failover", "", onOwner(exchangesJSON((*Backend).drill))},
 	}), optional(func(b *Backend) bool { return b.Placer != nil }, []Route{
 		{placementPattern, Administer, "choose the node for a new guest", "", parsing[specs.Spec](returnsJSON((*Backend).placeGuest))},
 	}), optional(func(b *Backend) bool { return b.Cloner != nil }, []Route{
@@ -162,10 +175,11 @@ func Routes() []Route {
 	}), optional(func(b *Backend) bool { return b.Logins != nil }, []Route{
 		{"GET /v1/vms/{vm}/login", Operate, "probe whether a guest accepts a login", "", onOwner(returnsJSON((*Backend).showLoginStatus))},
 	}), optional(func(b *Backend) bool { return b.Jobs != nil }, []Route{
-		{"GET /v1/jobs", Look, "list the operations in progress on both nodes", "offset limit", returnsJSON((*Backend).listJobs)},
+		{"GET /v1/jobs", Look, "list the operations in progress on all nodes", "offset limit", returnsJSON((*Backend).listJobs)},
 		{"DELETE /v1/jobs/{id}", Administer, "cancel a job", "", returnsJSON((*Backend).cancelJob)},
 	}), optional(func(b *Backend) bool { return b.Support != nil }, []Route{
 		{"GET /v1/node/doctor", Administer, "check whether this host can run guests", "", returnsJSON((*Backend).examineHost)},
+		{"GET /v1/node/bridges", Look, "list the bridges to which guests can be attached", "", returnsJSON((*Backend).listBridges)},
 		{"GET /v1/node/support", Administer, "collect this node's diagnostics for a bug report", "", returnsJSON((*Backend).showSupportReport)},
 	}), optional(func(b *Backend) bool { return b.Measurer != nil }, []Route{
 		{"GET /v1/usage", Look, "show the resource counters of a node and its guests", "peer?", returnsJSON((*Backend).showUsage)},

@@ -65,6 +65,10 @@ func panickingBackend() *Backend {
 		GuestCloner
 		SupportReporter
 		LoginProber
+		BridgeLister
+		PendingChangeManager
+		Selftester
+		Driller
 	}
 	var hosts struct {
 		MaintenanceManager
@@ -73,7 +77,7 @@ func panickingBackend() *Backend {
 	return &Backend{
 		Machines: all, Operator: all, Observer: all, Snapshotter: all, Backups: all, Exporter: all, Measurer: all, Historian: all, Images: all,
 		Uploader: all, HostDevices: all, Editor: all, Placer: all, Cloner: all, Support: all, Logins: all, Jobs: &JobList{},
-		Hosts: hosts, Log: slog.New(slog.DiscardHandler),
+		Pending: all, Selftester: all, Driller: all, Hosts: hosts, Log: slog.New(slog.DiscardHandler),
 	}
 }
 

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"io"
@@ -9,7 +8,6 @@ import (
 	"net/http"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"time"
 
 	"vmctl/vm/parse"
@@ -63,6 +61,9 @@ type Backend struct {
 	HostDevices HostDeviceManager
 	Editor      GuestEditor
 	Placer      GuestPlacer
+	Selftester  Selftester
+	Driller     Driller
+	Pending     PendingChangeManager
 	Cloner      GuestCloner
 	Support     SupportReporter
 	Logins      LoginProber
@@ -163,16 +164,8 @@ func readJSON(r *http.Request, v any) error {
 	if err != nil {
 		return err
 	}
-	if err := parse.CheckDocumentSize(body); err != nil {
+	if err := parse.DecodeJSON(body, v); err != nil {
 		return Errorf(Usage, "read the request: %v", err)
-	}
-	decoder := json.NewDecoder(bytes.NewReader(body))
-	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(v); err != nil {
-		return Errorf(Usage, "read the request: %v", err)
-	}
-	if _, err := decoder.Token(); !errors.Is(err, io.EOF) {
-		return Errorf(Usage, "read the request: there is text after the JSON object")
 	}
 	return nil
 }
@@ -183,7 +176,7 @@ func (r request) seconds(name string) (time.Duration, error) {
 	if text == "" {
 		return 0, nil
 	}
-	value, err := strconv.ParseFloat(text, 64)
+	value, err := parse.Number(text)
 	if err != nil || !(value >= 0 && value <= 86400) {
 		return 0, Errorf(Usage, "%s: %q is not a number of seconds from 0 to 86400", name, text)
 	}

@@ -43,3 +43,16 @@ func (b *Backend) examineHost(r request) ([]Finding, error) {
 func (c *Client) ExamineHost(ctx context.Context) (out []Finding, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/node/doctor", nil, &out)
 }
+
+// BridgeLister may be implemented in addition to SupportReporter.
+type BridgeLister interface {
+	// Bridges returns the host's bridges, except for those of private networks.
+	Bridges() ([]string, error)
+}
+
+func (b *Backend) listBridges(request) ([]string, error) {
+	if lister, ok := b.Support.(BridgeLister); ok {
+		return lister.Bridges()
+	}
+	return []string{}, nil
+}

@@ -1,5 +1,9 @@
 package api
 
+import (
+	"vmctl/vm/specs"
+)
+
 // Values of VM.State in addition to QEMU's run states.
 const (
 	StateFrozen  = "frozen"
@@ -46,6 +50,8 @@ type VM struct {
 	// Promote says how to fail the guest over to this node by hand. It is set only if no automatic
 	// failover is possible, so that an operator must decide.
 	Promote *ManualFailoverAdvice `json:"promote,omitempty"`
+
+	Pending []specs.Difference `json:"pending,omitempty"` // changes that wait for the next start
 
 	// Redundancy is omitted unless the guest's owner has answered.
 	Redundancy *Redundancy `json:"redundancy,omitempty"`
@@ -108,6 +114,9 @@ type DiskFile struct {
 	Name   string `json:"name"`
 	Path   string `json:"path"`
 	Format string `json:"format"`
+	// SizeBytes is the size that the guest sees, and UsedBytes the space that the disk takes on its owner. Each is omitted if unknown.
+	SizeBytes int64  `json:"size_bytes,omitempty"`
+	UsedBytes *int64 `json:"used_bytes,omitempty"`
 	// Displaced is set if the user gave the disk's file with the path= option, but the disk
 	// currently lives in another file.
 	Displaced bool `json:"displaced,omitempty"`

@@ -198,12 +198,12 @@ func TestMistakesAreRefused(t *testing.T) {
 		"guest till runs with that port of node a too": {
 			"name: web, state: running, recovery: {home: a}, nics: [{type: user, forward: ['tcp:127.0.0.1:8080:80']}]",
 		},
-		"guest web: guest old has the disk /srv/./old.raw too":     {"name: web, disks: [{path: /srv/./old.raw}]"},
-		"guest till: disk disk0 is listed twice":                   {"name: till, disks: [{}, {name: disk0}]"},
-		"guest till: the file lists fewer NICs than the guest has": {"name: till, nics: [{vlan: 8}]"},
-		"pool fast: it holds a disk of till":                       {"kind: pool, name: fast, state: absent"},
-		`pool big: no node is named "d"`:                           {"kind: pool, name: big, on: {d: 'dir:/big'}"},
-		"pool big: give `location` for all nodes":                  {"kind: pool, name: big"},
+		"guest web: guest old has the disk /srv/./old.raw too":   {"name: web, disks: [{path: /srv/./old.raw}]"},
+		"guest till: disk disk0 is listed twice":                 {"name: till, disks: [{name: disk0}, {name: disk0}]"},
+		"guest till: its NICs seem to be both changed and added": {"name: till, nics: [{vlan: 8}]"},
+		"pool fast: it holds a disk of till":                     {"kind: pool, name: fast, state: absent"},
+		`pool big: no node is named "d"`:                         {"kind: pool, name: big, on: {d: 'dir:/big'}"},
+		"pool big: give `location` for all nodes":                {"kind: pool, name: big"},
 		"pool z: pool x is the default of node c too": {
 			"kind: pool, name: x, location: 'dir:/x', default: true", "kind: pool, name: z, on: {c: 'dir:/z'}, default: true",
 		},

@@ -23,7 +23,14 @@ func (p *planner) planTargets(ctx context.Context, desired *Desired) error {
 	for _, target := range existing {
 		p.targets[target.Name] = target
 	}
+	names := map[string]string{} // by location
 	for _, d := range desired.targets {
+		if location := backupconfig.CanonicalURL(d.URL); !d.absent() {
+			if other := names[location]; other != "" {
+				p.refuse(d.Header, "backup-target %s has its url too", other)
+			}
+			names[location] = d.Name
+		}
 		current, exists := p.targets[d.Name]
 		if p.targets[d.Name] = current; d.absent() {
 			if delete(p.targets, d.Name); exists {
@@ -37,7 +44,7 @@ func (p *planner) planTargets(ctx context.Context, desired *Desired) error {
 			p.refuse(d.Header, "%s", api.AsError(err).Message)
 			continue
 		}
-		differences := diff(fields{"url": current.URL, "limit": specs.Size(current.LimitBytes)},
+		differences := specs.Differences(fields{"url": current.URL, "limit": specs.Size(current.LimitBytes)},
 			fields{"url": options.URL, "limit": specs.Size(options.LimitBytes)})
 		if len(differences) == 0 {
 			continue
@@ -57,7 +64,7 @@ func (p *planner) planTargets(ctx context.Context, desired *Desired) error {
 }
 
 func (p *planner) targetOptions(d *Target, current api.BackupTarget) (api.BackupTargetOptions, error) {
-	options := api.BackupTargetOptions{Name: d.Name, URL: d.URL, LimitBytes: current.LimitBytes}
+	options := api.BackupTargetOptions{Name: d.Name, URL: backupconfig.KeepSpelling(current.URL, d.URL), LimitBytes: current.LimitBytes}
 	if d.Limit != nil {
 		if options.LimitBytes = int64(*d.Limit); *d.Limit != 0 && *d.Limit < 64*specs.MiB {
 			return options, errors.New("limit: use 64M or more, or 0 for none")
@@ -126,7 +133,7 @@ func (p *planner) planSchedules(_ context.Context, desired *Desired) error {
 		case err != nil:
 			p.refuse(d.Header, "%s", api.AsError(err).Message)
 		default:
-			p.add(d.Header, Change{Action: createOrUpdate(i >= 0), Differences: diff(current, wanted), run: run})
+			p.add(d.Header, Change{Action: createOrUpdate(i >= 0), Differences: specs.Differences(current, wanted), run: run})
 		}
 	}
 	return nil

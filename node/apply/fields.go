@@ -2,12 +2,9 @@ package apply
 
 import (
 	"encoding/json"
-	"fmt"
 	"maps"
-	"slices"
-	"strings"
 
-	"vmctl/vm/redact"
+	"vmctl/vm/specs"
 )
 
 // fields is a JSON object.
@@ -62,47 +59,5 @@ func overlay(base, over fields) fields {
 	return result
 }
 
-// Difference is one changed value. From or To is empty if the value is unset.
-type Difference struct {
-	Field string `json:"field"`
-	From  string `json:"from"`
-	To    string `json:"to"`
-}
-
-// diff compares two values by their JSON form, and masks secrets.
-func diff(from, to any) (list []Difference) {
-	before, after := map[string]string{}, map[string]string{}
-	flatten("", toFields(from), before)
-	flatten("", toFields(to), after)
-	paths := slices.AppendSeq(slices.Collect(maps.Keys(before)), maps.Keys(after))
-	slices.Sort(paths)
-	for _, path := range slices.Compact(paths) {
-		d := Difference{path, before[path], after[path]}
-		if d.From == d.To || path == "cloud_init.revision" {
-			continue
-		}
-		for _, value := range []*string{&d.From, &d.To} {
-			if *value = redact.Text(*value); *value != "" && redact.IsSecretName(path[strings.LastIndex(path, ".")+1:]) {
-				*value = "(hidden)"
-			}
-		}
-		list = append(list, d)
-	}
-	return list
-}
-
-func flatten(path string, value any, into map[string]string) {
-	switch value := value.(type) {
-	case nil:
-	case fields:
-		for key, child := range value {
-			flatten(strings.TrimPrefix(path+"."+key, "."), child, into)
-		}
-	case []any:
-		for i, child := range value {
-			flatten(fmt.Sprint(path, ".", i), child, into)
-		}
-	default:
-		into[path] = fmt.Sprint(value)
-	}
-}
+// Difference is one changed value.
+type Difference = specs.Difference

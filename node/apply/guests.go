@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -30,6 +29,10 @@ func (p *planner) planGuests(ctx context.Context, desired *Desired) error {
 		if p.guests[d.Name] = existing[d.Name]; d.absent() {
 			delete(p.guests, d.Name)
 		}
+	}
+	if n := len(p.guests) + len(p.status.VMs) - len(existing); n > max(admission.MaxGuests, len(p.status.VMs)) {
+		p.problems.add(desired.guests[0].Header, "the site would have %d guests, and the limit is %d", n, admission.MaxGuests)
+		return nil
 	}
 	p.checkRemovedPools(desired)
 	p.checkUniqueMACs(desired)
@@ -201,7 +204,7 @@ func (p *planner) planNewGuest(ctx context.Context, d *guestDocument) {
 		p.refuse(d.Header, "it cannot start: %s", preview.CannotStart)
 	}
 	p.planned = append(p.planned, plannedGuest{Guest: admission.Guest{Spec: preview.Spec, Owner: node, ShouldRun: runs}, Header: d.Header, starts: runs})
-	differences := diff(fields{"name": d.Name}, d.fields)
+	differences := specs.Differences(fields{"name": d.Name}, d.fields)
 	p.add(d.Header, Change{Action: Create, Node: shownNode, Differences: differences, run: func(ctx context.Context) (warnings []string, err error) {
 		if isPlaced { // the earlier steps have changed the hosts' load
 			agent, _ = p.agent.ForNewGuest(ctx, requested)
@@ -258,19 +261,24 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 	if whole.Spec.Template && !stops && (v.Run || d.State == stateRunning) {
 		p.refuse(d.Header, "a template cannot run; set `state: stopped`")
 	}
-	var changes []Change
-	if whole.NeedsRestart != "" && !stops && !p.Restart {
-		livePatch, live := p.livePart(ctx, v.UUID, patch, current)
-		changes = append(changes, Change{Differences: diff(current, live), run: p.change(v.UUID, livePatch)})
-		current = live
+	var pendingDisks []specs.Disk
+	if next := unchanged.Next; next != nil {
+		pendingDisks, next.Disks = next.Disks[len(current.Disks):], next.Disks[:len(current.Disks)]
 	}
-	changes = append(changes, Change{Differences: diff(current, whole.Spec), Reason: whole.NeedsRestart, run: p.change(v.UUID, patch)})
+	diskChanges, addedDisks := p.diskChanges(ctx, d, v, *unchanged.Current, pendingDisks)
+	changes := append(p.specChanges(ctx, d, patch, unchanged, whole, stops), diskChanges...)
+	if whole.Spec.Disks = append(whole.Spec.Disks, addedDisks...); len(addedDisks) > 0 {
+		p.checkDiskCount(d.Header, whole.Spec)
+	}
 	restart, whileStopped := Change{Action: NeedsRestart}, []step{p.act(v.UUID, api.Stop)}
-	for _, c := range append(changes, p.diskChanges(ctx, d, v, *unchanged.Current)...) {
+	for _, c := range changes {
 		switch {
 		case len(c.Differences) == 0:
 		case c.Reason == "" || stops:
 			c.Action, c.Reason = Update, ""
+			p.add(d.Header, c)
+		case p.Pending:
+			c.Action = Defer
 			p.add(d.Header, c)
 		default:
 			restart.Differences, restart.Reason = append(restart.Differences, c.Differences...), cmp.Or(restart.Reason, c.Reason)
@@ -304,15 +312,44 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 	if d.State == stateRunning && v.State == string(vm.StatePaused) && !(p.Restart && restart.Reason != "") {
 		p.warn(d.Header, "it stays paused; `vmctl vm unpause %s` resumes it", d.Name)
 	}
-	for i, disk := range d.Disks {
-		if !slices.ContainsFunc(whole.Spec.Disks, func(old specs.Disk) bool { return old.Name == cmp.Or(disk.Name, fmt.Sprint("disk", i)) }) {
-			whole.Spec.Disks = append(whole.Spec.Disks, disk)
-		}
-	}
 	p.planned = append(p.planned, plannedGuest{
 		Guest:  admission.Guest{Spec: whole.Spec, Owner: v.Owner, ShouldRun: starts || v.Run && !stops},
 		Header: d.Header, old: unchanged.Spec, starts: starts || p.Restart && restart.Reason != "",
 	})
+}
+
+// specChanges returns the steps that apply a patch. A step has a Reason if it needs a restart.
+func (p *planner) specChanges(ctx context.Context, d *guestDocument, patch fields, unchanged, whole api.SpecPreview, stops bool) (changes []Change) {
+	current, uuid := unchanged.Spec, unchanged.Spec.UUID
+	if whole.NeedsRestart != "" && !stops && !p.Restart {
+		livePatch, live := p.livePart(ctx, uuid, patch, current)
+		changes = append(changes, Change{Differences: specs.Differences(current, live), run: p.change(uuid, livePatch)})
+		current = live
+	}
+	if unchanged.Next != nil {
+		pending := specs.ChangedKeys(unchanged.Spec, *unchanged.Next)
+		managed := slices.DeleteFunc(slices.Clone(pending), func(key string) bool { return patch[key] == nil })
+		if p.Pending {
+			current = current.WithKeysOf(*unchanged.Next, managed...)
+		}
+		if others := specs.Differences(whole.Spec, whole.Spec.WithKeysOf(*unchanged.Next, pending...)); len(others) > 0 && (!p.Pending || len(managed) < len(pending)) {
+			p.warn(d.Header, "it has pending changes that the file does not ask for; see `vmctl vm show %s`", d.Name)
+		}
+	}
+	last := Change{Differences: specs.Differences(current, whole.Spec), Reason: whole.NeedsRestart, run: p.change(uuid, patch)}
+	if p.Pending && last.Reason != "" && len(last.Differences) > 0 && !stops && !p.agent.Force && whole.CannotRestart != "" {
+		p.refuse(d.Header, "it would not start again: %s", whole.CannotRestart)
+	}
+	return append(changes, last)
+}
+
+func (p *planner) checkDiskCount(h Header, spec specs.Spec) {
+	if n := len(spec.Disks); n > specs.MaxDisks {
+		p.refuse(h, "it would have %d disks, and the limit is %d", n, specs.MaxDisks)
+	}
+	if n := spec.SATAPort(len(spec.Disks)) + len(spec.CDROMs); n > specs.SATAPorts {
+		p.refuse(h, "it would have %d SATA disks and CD drives, and the limit is %d", n, specs.SATAPorts)
+	}
 }
 
 // checkRestart repeats the plan's check just before the stop, because the earlier steps may have taken long.
@@ -327,7 +364,11 @@ func (p *planner) checkRestart(ctx context.Context, uuid string, patch fields) e
 func (p *planner) change(uuid string, patch fields) step {
 	return func(ctx context.Context) ([]string, error) {
 		text, _ := json.Marshal(patch)
-		v, err := p.agent.Change(ctx, uuid, text)
+		send := p.agent.Change
+		if p.Pending {
+			send = p.agent.ChangeOrDefer
+		}
+		v, err := send(ctx, uuid, text)
 		return v.Warnings, err
 	}
 }

@@ -3,9 +3,7 @@ package apply
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
-	"strings"
 
 	"vmctl/node/api"
 	"vmctl/vm/specs"
@@ -24,7 +22,9 @@ func (p *planner) patchFor(d *guestDocument, current specs.Spec) fields {
 		}
 	}
 	for key, merge := range map[string]func(existing, wanted []fields) []fields{
-		"nics":    func(existing, wanted []fields) []fields { return p.mergeNICs(d.Header, current, existing, wanted) },
+		"nics": func(existing, wanted []fields) []fields {
+			return p.mergeNICs(d.Header, current, patch, existing, wanted)
+		},
 		"cdroms":  mergeCDROMs,
 		"devices": mergeDevices,
 	} {
@@ -44,37 +44,51 @@ func (p *planner) patchFor(d *guestDocument, current specs.Spec) fields {
 	return patch
 }
 
-func macOf(nic fields) string {
-	mac, _ := nic["mac"].(string)
-	return strings.ToLower(mac)
-}
+// ambiguousEdit is the refusal of a list whose entries could stand for several things.
+const ambiguousEdit = "its %s seem to be both changed and added, removed or reordered, so it is unclear which is which; " +
+	"give each its %s, as `vmctl vm show` prints it"
 
-// matchNICs returns the index of the existing NIC for each wanted one, or -1 for a new NIC. An entry with a MAC
-// address matches only that address. The other entries take the remaining NICs in order.
-func matchNICs(existing, wanted []fields) (indexes []int) {
-	for _, nic := range wanted {
-		indexes = append(indexes, slices.IndexFunc(existing, func(other fields) bool { return macOf(nic) != "" && macOf(other) == macOf(nic) }))
+// reorderAddresses moves the addresses of cloud-init, which follow the file's order of NICs, to the guest's order.
+func reorderAddresses(patch fields, current specs.Spec, matches []int) {
+	cloudInit, _ := patch["cloud_init"].(fields)
+	given, _ := cloudInit["ip"].([]any)
+	if len(given) == 0 || len(given) > len(matches) { // the agent refuses too many
+		return
 	}
-	for i, nic := range wanted {
-		for next := 0; macOf(nic) == "" && indexes[i] < 0 && next < len(existing); next++ {
-			if !slices.Contains(indexes, next) {
-				indexes[i] = next
-			}
+	addresses := make([]string, len(current.NICs))
+	if current.CloudInit != nil { // a NIC that the file does not list keeps its address
+		copy(addresses, current.CloudInit.IP)
+	}
+	for entry, item := range matches {
+		address := ""
+		if entry < len(given) {
+			address, _ = given[entry].(string)
+		}
+		if item == isNew {
+			addresses = append(addresses, address)
+		} else {
+			addresses[item] = address
 		}
 	}
-	return indexes
+	for len(addresses) > len(given) && addresses[len(addresses)-1] == "" {
+		addresses = addresses[:len(addresses)-1]
+	}
+	patch["cloud_init"] = overlay(cloudInit, fields{"ip": addresses})
 }
 
-func (p *planner) mergeNICs(h Header, spec specs.Spec, existing, wanted []fields) []fields {
-	for n, i := range matchNICs(existing, wanted) {
+func (p *planner) mergeNICs(h Header, spec specs.Spec, patch fields, existing, wanted []fields) []fields {
+	matches, ok := matchNICs(existing, wanted)
+	if !ok {
+		p.refuse(h, ambiguousEdit, "NICs", "mac")
+		return existing
+	}
+	reorderAddresses(patch, spec, matches)
+	for n, i := range matches {
 		nic := wanted[n]
 		if i < 0 {
 			spec = specs.EditNICs(spec, -1, specs.NIC{Removable: spec.HasHotplug() && (nic["bridge"] != nil || nic["network"] != nil)})
 			existing = append(existing, overlay(toFields(spec.NICs[len(spec.NICs)-1]), nic))
 			continue
-		}
-		if macOf(nic) == "" && len(wanted) < len(existing) && len(diff(existing[i], overlay(existing[i], nic))) > 0 {
-			p.refuse(h, "the file lists fewer NICs than the guest has, so a NIC that changes needs its mac")
 		}
 		backend := []string{"type", "bridge", "network", "tap"}
 		if slices.ContainsFunc(backend, func(key string) bool { return nic[key] != nil }) {
@@ -106,34 +120,45 @@ func mergeDevices(existing, wanted []fields) []fields {
 	return existing
 }
 
-// diskChanges adds and enlarges disks, which are matched by name. A change has a Reason if it needs a restart.
-func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, current specs.Spec) (changes []Change) {
+// diskChanges adds and enlarges disks. A change has a Reason if it needs a restart. pending are the disks that the next start adds.
+func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, current specs.Spec, pending []specs.Disk) (changes []Change, added []specs.Disk) {
 	listed, documented := map[string]bool{}, objects(d.fields["disks"])
-	for i, wanted := range d.Disks[:min(len(d.Disks), len(documented))] {
-		name := cmp.Or(wanted.Name, fmt.Sprint("disk", i))
+	known := slices.Concat(current.Disks, pending)
+	matches, ok := matchDisks(known, d.Disks)
+	if !ok {
+		p.refuse(d.Header, ambiguousEdit, "disks", "name")
+		return nil, nil
+	}
+	for i, wanted := range d.Disks {
+		at, name := matches[i], cmp.Or(wanted.Name, current.FreeDiskName(slices.Concat(pending, added, d.Disks)...))
+		if at != isNew {
+			name = known[at].Name
+		} else if wanted.Name == "" && slices.Max(matches[i:]) != isNew {
+			p.warn(d.Header, "its new disk comes after the others; write `name: %s` into its entry, so that later edits cannot be mistaken", name)
+		}
 		if listed[name] {
 			p.refuse(d.Header, "disk %s is listed twice", name)
 		}
-		listed[name] = true
-		at := slices.IndexFunc(current.Disks, func(disk specs.Disk) bool { return disk.Name == name })
-		if at < 0 {
-			changes = append(changes, p.newDisk(ctx, d, v, current, overlay(documented[i], fields{"name": name})))
+		listed[name], wanted.Name = true, name
+		if at == isNew || at >= len(current.Disks) {
+			if added = append(added, wanted); at == isNew || !p.Pending || wanted.Size != known[at].Size {
+				changes = append(changes, p.newDisk(ctx, d, v, current, overlay(documented[i], fields{"name": name})))
+			}
 			continue
 		}
 		existing := current.Disks[at]
-		if wanted.Bus != "" && wanted.Bus != cmp.Or(existing.Bus, specs.BusVirtio) ||
-			wanted.Pool != "" && wanted.Pool != existing.Pool ||
-			wanted.Format != "" && wanted.Format != existing.Format {
+		if differsInStorage(wanted, existing) {
 			p.warn(d.Header, "disk %s keeps its bus, format and pool; see `vmctl vm set --bus` and `vmctl vm disk move`", name)
 		}
 		switch size := existing.Size; {
 		case wanted.Size == 0 || wanted.Size == size:
 		case wanted.Size < size:
 			p.warn(d.Header, "disk %s keeps its size of %v, because a disk cannot shrink", name, size)
-		case wanted.Name == "" && slices.ContainsFunc(current.Disks, func(disk specs.Disk) bool { return disk.Name == fmt.Sprint("disk", len(d.Disks)) }):
-			p.refuse(d.Header, "the file lists fewer disks than the guest has, so a disk that grows needs its name")
 		default:
-			differences := []Difference{{"disks." + name + ".size", size.String(), wanted.Size.String()}}
+			if _, err := (specs.DiskResize{Size: wanted.Size}).TargetSize(int64(size)); err != nil {
+				p.refuse(d.Header, "disk %s: %v", name, err)
+			}
+			differences := []Difference{{Field: "disks." + name + ".size", From: size.String(), To: wanted.Size.String()}}
 			changes = append(changes, Change{Differences: differences, run: func(ctx context.Context) ([]string, error) {
 				resized, err := p.agent.ResizeDisk(ctx, v.UUID, name, wanted.Size.String())
 				return resized.Warnings, err
@@ -145,7 +170,7 @@ func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, c
 			p.warn(d.Header, "it keeps disk %s, which the file does not list", disk.Name)
 		}
 	}
-	return changes
+	return changes, added
 }
 
 func (p *planner) newDisk(ctx context.Context, d *guestDocument, v api.VM, current specs.Spec, disk fields) Change {
@@ -159,10 +184,14 @@ func (p *planner) newDisk(ctx context.Context, d *guestDocument, v api.VM, curre
 	if !p.accepted(d.Header, err) {
 		return Change{}
 	}
-	change := Change{Differences: diff(nil, fields{"disks": fields{disk["name"].(string): disk}}), run: sequence(
+	change := Change{Differences: specs.Differences(nil, fields{"disks": fields{disk["name"].(string): disk}}), run: sequence(
 		func(ctx context.Context) ([]string, error) { return downloadImage(ctx, owner, disk) },
 		func(ctx context.Context) ([]string, error) {
-			added, err := api.DeviceClient{Client: p.agent}.Add(ctx, v.UUID, "disks", disk)
+			add := api.DeviceClient{Client: p.agent}.Add
+			if p.Pending {
+				add = api.DeviceClient{Client: p.agent}.AddOrDefer
+			}
+			added, err := add(ctx, v.UUID, "disks", disk)
 			return added.Warnings, err
 		})}
 	if v.Run && (!current.HasHotplug() || disk["bus"] == specs.BusSATA) {

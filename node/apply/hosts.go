@@ -9,7 +9,9 @@ import (
 	"strings"
 
 	"vmctl/node/api"
+	"vmctl/node/pool"
 	"vmctl/vm/hostdev"
+	"vmctl/vm/specs"
 )
 
 // locations returns a document's location on each node that it covers.
@@ -37,10 +39,14 @@ func (p *planner) planPools(ctx context.Context, desired *Desired) error {
 	if err != nil {
 		return err
 	}
-	for _, pool := range existing {
-		p.pools[pool.Name] = true
+	counts := map[string]int{} // by node; a plan removes pools only at its end
+	for _, known := range existing {
+		p.pools[known.Name] = true
+		if known.Name != specs.LocalPool {
+			counts[known.Node]++
+		}
 	}
-	defaults := map[string]string{}
+	defaults, names := map[string]string{}, map[[2]string]string{}
 	for _, d := range desired.pools {
 		p.pools[d.id] = !d.absent()
 		on := p.locations(d.Header, d.Where)
@@ -57,6 +63,17 @@ func (p *planner) planPools(ctx context.Context, desired *Desired) error {
 			var current *api.Pool
 			if i := slices.IndexFunc(existing, func(pool api.Pool) bool { return pool.Name == d.id && pool.Node == node }); i >= 0 {
 				current = &existing[i]
+			}
+			if current == nil && on[node] != "" && !d.absent() {
+				if counts[node]++; counts[node] == pool.MaxPools+1 {
+					p.refuse(d.Header, "node %s would have more than %d pools, which is the limit", node, pool.MaxPools)
+				}
+			}
+			if location := [2]string{node, filepath.Clean(on[node])}; on[node] != "" && !d.absent() {
+				if other := names[location]; other != "" {
+					p.refuse(d.Header, "pool %s is %s on node %s too", other, on[node], node)
+				}
+				names[location] = d.id
 			}
 			if on[node] != "" || d.absent() {
 				p.planPool(ctx, d, node, on[node], current)
@@ -93,7 +110,7 @@ func (p *planner) planPool(ctx context.Context, d *poolDocument, node, location 
 	if wanted.Location, wanted.Shared = canonical.Location, canonical.Shared; !p.accepted(d.Header, err) || wanted == before {
 		return
 	}
-	change.Differences = diff(before, wanted)
+	change.Differences = specs.Differences(before, wanted)
 	change.run = func(ctx context.Context) ([]string, error) {
 		wanted.Name = d.id
 		pool, err := agent.AddPool(ctx, wanted)
@@ -152,7 +169,7 @@ func (p *planner) planDevices(ctx context.Context, desired *Desired) error {
 			}
 		}
 		p.devices[d.id] = planned
-		differences := diff(fields{"on": before}, fields{"on": wanted})
+		differences := specs.Differences(fields{"on": before}, fields{"on": wanted})
 		p.add(d.Header, Change{Action: createOrUpdate(exists), Differences: differences, run: func(ctx context.Context) ([]string, error) {
 			device, err := p.agent.AddHostDevice(ctx, api.HostDeviceOptions{Name: d.id, On: wanted, Force: d.Force})
 			return device.Warnings, err

@@ -1,14 +1,11 @@
 package apply
 
 import (
-	"bytes"
 	"cmp"
-	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -20,6 +17,7 @@ import (
 // Kinds of documents.
 const (
 	kindGuest    = "guest"
+	kindDefaults = "defaults"
 	kindPool     = "pool"
 	kindDevice   = "device"
 	kindTarget   = "backup-target"
@@ -49,7 +47,8 @@ func (h Header) absent() bool { return h.State == stateAbsent }
 type guestDocument struct {
 	Header     `yaml:",inline"`
 	specs.Spec `yaml:",inline"`
-	fields     fields // the keys that the document sets
+	Defaults   []string `yaml:"defaults"`
+	fields     fields   // the keys that the document sets
 }
 
 // perNode gives a location for all nodes, or for each node by name.
@@ -99,6 +98,7 @@ type scheduleDocument struct {
 // Desired is the content of a set of files.
 type Desired struct {
 	guests    []*guestDocument
+	defaults  map[string]*guestDocument // by name
 	pools     []*poolDocument
 	devices   []*deviceDocument
 	targets   []*Target
@@ -128,13 +128,18 @@ func (p problems) err() error {
 
 // Load reads files, and the YAML and JSON files in and below directories. read returns the text of one file.
 func Load(paths []string, read func(path string) ([]byte, error)) (*Desired, error) {
-	d := &Desired{fileOf: map[[2]string]string{}}
+	d := &Desired{fileOf: map[[2]string]string{}, defaults: map[string]*guestDocument{}}
+	isRead := map[string]bool{}
 	for _, path := range paths {
 		files, err := listFiles(path)
 		if err != nil {
 			d.problems.add(Header{file: path}, "%v", err)
 		}
 		for _, file := range files {
+			if isRead[realPath(file)] {
+				continue
+			}
+			isRead[realPath(file)] = true
 			text, err := read(file)
 			if err != nil {
 				d.problems.add(Header{file: file}, "%v", err)
@@ -148,7 +153,16 @@ func Load(paths []string, read func(path string) ([]byte, error)) (*Desired, err
 		return nil, api.Errorf(api.Usage, "apply: %s holds no document", strings.Join(paths, ", ")).
 			WithHint("The files of a directory must end in .yaml, .yml or .json.")
 	}
+	if len(d.problems) == 0 {
+		d.inheritDefaults()
+	}
 	return d, d.problems.err()
+}
+
+func realPath(path string) string {
+	absolute, _ := filepath.Abs(path)
+	resolved, _ := filepath.EvalSymlinks(absolute) // a pipe has none
+	return cmp.Or(resolved, path)
 }
 
 // listFiles follows symlinks, because sites often link to a common directory.
@@ -174,24 +188,29 @@ func listFiles(path string, ancestors ...fs.FileInfo) (files []string, _ error) 
 	return files, err
 }
 
-var documentSeparator = regexp.MustCompile(`(?m)^---[ \t]*(#.*)?$`)
-
 func (d *Desired) addFile(file string, text []byte) {
-	line := 0
-	for _, document := range documentSeparator.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(parse.NormalizeText(text))), maxDocuments+2) {
-		padded := append(bytes.Repeat([]byte("\n"), line), document...) // errors must name the file's line
-		if err := d.addDocument(file, padded); err != nil && !errors.Is(err, parse.ErrEmpty) {
+	for document, err := range parse.Documents(text) {
+		if err == nil && document.Root().ShortTag() != "!!null" {
+			document, _ = specs.EmbeddedSpec(document)
+			err = d.addDocument(file, document)
+		}
+		if err != nil {
 			d.problems.add(Header{file: file}, "%v", err)
 		}
-		line += strings.Count(document, "\n")
+		if len(d.fileOf)+len(d.problems) > maxDocuments {
+			return
+		}
 	}
 }
 
-func (d *Desired) addDocument(file string, text []byte) error {
-	var raw fields
-	_ = parse.UnmarshalUntrustedYAML(text, &raw) // the strict decoder below explains a syntax error
-	kind, _ := raw["kind"].(string)
-	kind = cmp.Or(kind, kindGuest)
+// givenFields returns the keys that a decoded document sets.
+func givenFields(document parse.Document) (given fields) {
+	_ = document.Root().Decode(&given) // the strict decoder has reported any mistake
+	return given
+}
+
+func (d *Desired) addDocument(file string, document parse.Document) error {
+	kind := cmp.Or(document.Field("kind").Root().Value, kindGuest)
 	hints := specs.SpecErrorHints()
 	for _, name := range []string{"guestDocument", "poolDocument", "deviceDocument", "Target", "scheduleDocument"} {
 		hints.StructNames[name], hints.ExpectedValueByType["apply."+name] = "a "+kind, "a mapping (name: NAME and so on)"
@@ -201,30 +220,32 @@ func (d *Desired) addDocument(file string, text []byte) error {
 	var err error
 	states := []string{"", "present", stateAbsent}
 	switch kind {
-	case kindGuest:
+	case kindGuest, kindDefaults:
 		g := new(guestDocument)
-		err = parse.DecodeYAML(text, g, hints)
-		if err == nil && raw == nil {
-			err = parse.ErrEmpty
-		}
-		if err != nil {
+		if err := document.Decode(g, hints); err != nil {
 			return err
 		}
-		delete(raw, "kind")
-		delete(raw, "state")
-		g.fields = typedFields(raw, toFields(g.Spec)).(fields)
-		h, g.id, d.guests, states, err = &g.Header, g.Name, append(d.guests, g), append(states, stateRunning, stateStopped), specs.CheckGuestName(g.Name)
+		given := givenFields(document)
+		for _, key := range []string{"kind", "state", "defaults"} {
+			delete(given, key)
+		}
+		h, g.id, g.fields, states = &g.Header, g.Name, typedFields(given, toFields(g.Spec)).(fields), append(states, stateRunning, stateStopped)
+		if kind == kindGuest {
+			d.guests, err = append(d.guests, g), specs.CheckGuestName(g.Name)
+		} else if g.id, d.defaults[g.Name] = cmp.Or(g.Name, "for all guests"), g; g.absent() || g.UUID != "" || g.Defaults != nil {
+			err = fmt.Errorf("defaults %.70s: only a guest can have `uuid`, `defaults` or `state: absent`", g.id)
+		}
 	case kindPool:
 		p := new(poolDocument)
-		err = parse.DecodeYAML(text, p, hints)
+		err = document.Decode(p, hints)
 		h, p.id, d.pools = &p.Header, p.Where.Name, append(d.pools, p)
 	case kindDevice:
 		device := new(deviceDocument)
-		err = parse.DecodeYAML(text, device, hints)
+		err = document.Decode(device, hints)
 		h, device.id, d.devices = &device.Header, device.Where.Name, append(d.devices, device)
 	case kindTarget:
 		t := new(Target)
-		err = parse.DecodeYAML(text, t, hints)
+		err = document.Decode(t, hints)
 		h, t.id, d.targets = &t.Header, t.Name, append(d.targets, t)
 		for _, path := range []*string{&t.KeyFile, &t.Credentials, &t.CAFile} {
 			if *path != "" && !filepath.IsAbs(*path) {
@@ -232,11 +253,12 @@ func (d *Desired) addDocument(file string, text []byte) error {
 			}
 		}
 	case kindSchedule:
-		s := &scheduleDocument{fields: raw}
-		err = parse.DecodeYAML(text, s, hints)
+		s := new(scheduleDocument)
+		err = document.Decode(s, hints)
+		s.fields = givenFields(document)
 		h, s.id, d.schedules = &s.Header, s.Target+"/"+cmp.Or(s.VM, "*"), append(d.schedules, s)
 	default:
-		return fmt.Errorf("kind %.40q: use guest, pool, device, backup-target or backup-schedule", kind)
+		return fmt.Errorf("kind %.40q: use guest, pool, device, backup-target, backup-schedule or defaults", kind)
 	}
 	h.Kind, h.file = kind, file
 	key := [2]string{kind, h.id}

@@ -22,6 +22,7 @@ const (
 	Stop         Action = "stop"
 	Restart      Action = "restart"
 	NeedsRestart Action = "needs-restart"
+	Defer        Action = "pending"
 	Skip         Action = "skip"
 )
 
@@ -49,6 +50,7 @@ type Plan struct {
 // Options configures a plan.
 type Options struct {
 	Restart     bool // stop and start a guest whose change needs that
+	Pending     bool // store such a change for the next start instead
 	StopTimeout time.Duration
 	// AddBucketSettings looks up the credentials of an S3 target.
 	AddBucketSettings func(Target, *api.BackupTargetOptions) error

@@ -114,7 +114,7 @@ func TestMatchNICs(t *testing.T) {
 		{[]fields{{"mac": "0b"}, {"mac": "0c"}}, []int{1, -1}},
 		{[]fields{{}, {"mac": "0a"}, {"mac": "0b"}}, []int{-1, 0, 1}},
 	} {
-		if got := matchNICs(existing, test.wanted); !slices.Equal(got, test.want) {
+		if got, _ := matchNICs(existing, test.wanted); !slices.Equal(got, test.want) {
 			t.Errorf("%v matches %v, want %v", test.wanted, got, test.want)
 		}
 	}

@@ -77,7 +77,7 @@ func sanitizedCaller(r *http.Request) api.Caller {
 	c := api.ClaimedCaller(r.Header)
 	return api.Caller{
 		User: sanitize(c.User, maxNameLen), SudoUser: sanitize(c.SudoUser, maxNameLen),
-		Login: sanitize(c.Login, maxNameLen), Address: sanitize(c.Address, maxNameLen),
+		Login: sanitize(c.Login, maxNameLen), Address: sanitize(c.Address, maxNameLen), Role: c.Role,
 	}
 }
 

@@ -3,6 +3,7 @@ package audit
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"net/url"
@@ -14,6 +15,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"vmctl/node/api"
+	"vmctl/vm/cloudinit"
 	"vmctl/vm/parse"
 	"vmctl/vm/redact"
 )
@@ -65,6 +68,7 @@ type arguments struct {
 	fields     []field
 	forced     bool
 	incomplete bool // some of the request was skipped, such as unknown fields or an oversized body
+	unreadable bool
 }
 
 func parseArguments(known map[string]bool, query url.Values, body []byte) *arguments {
@@ -93,27 +97,23 @@ func (a *arguments) addBody(body []byte) {
 	if json.Compact(&compact, body) == nil {
 		body = compact.Bytes()
 	}
-	// The body is parsed as YAML below, and the YAML parser rejects some JSON escapes. Re-encoding
-	// the JSON removes them.
-	var value any
-	if len(body) <= maxYAMLBytes && json.Unmarshal(body, &value) == nil && bytes.Contains(body, []byte(`\`)) {
-		body, _ = json.Marshal(value)
-	}
-	var document yaml.Node
-	if len(body) > maxYAMLBytes || parse.UnmarshalUntrustedYAML(body, &document) != nil {
-		a.incomplete = true
+	if len(body) > maxYAMLBytes {
+		a.incomplete, a.unreadable = true, true
 		return
 	}
-	for _, node := range document.Content {
-		a.add("", node, false)
+	document, err := parse.OnlyDocument(body)
+	if err == nil {
+		a.add("", document.Root(), false)
+	} else if !errors.Is(err, parse.ErrEmpty) {
+		a.incomplete, a.unreadable = true, true
 	}
 }
 
-// add flattens a YAML node into fields. It does not follow aliases, so it runs in linear time.
+// add flattens a YAML node into fields.
 func (a *arguments) add(path string, node *yaml.Node, secret bool) {
 	childPath := func(name string) string { return strings.TrimPrefix(path+"."+name, ".") }
 	switch {
-	case len(a.fields) >= maxFields || len(path) > maxNameLen || node.Kind == yaml.AliasNode:
+	case len(a.fields) >= maxFields || len(path) > maxNameLen:
 		a.incomplete = true
 	case node.Kind == yaml.MappingNode:
 		for i := 0; i+1 < len(node.Content); i += 2 {
@@ -128,8 +128,13 @@ func (a *arguments) add(path string, node *yaml.Node, secret bool) {
 			a.add(childPath(strconv.Itoa(i)), item, secret)
 		}
 	case path != "":
-		a.fields = append(a.fields, field{path, node.Value, secret})
+		a.fields = append(a.fields, field{path, node.Value, secret || isMisplacedSecret(path, node.Value)})
 	}
+}
+
+// isMisplacedSecret recognizes a private key that is given as a public one, and user data that is given as the whole of cloud_init.
+func isMisplacedSecret(path, value string) bool {
+	return path == "cloud_init" || strings.Contains(path, "ssh_keys") && cloudinit.CheckSSHKey(strings.TrimSpace(value)) != nil
 }
 
 func (a *arguments) get(path string) string {
@@ -139,6 +144,15 @@ func (a *arguments) get(path string) string {
 		}
 	}
 	return ""
+}
+
+// loggedReason returns the reason of a failure without the request's secrets. A refusal of the input may quote any part
+// of one, which no mask would find, so only the caller gets it.
+func (a *arguments) loggedReason(failure *api.Error) string {
+	if failure.Code == api.Usage && (a.unreadable || strings.Join(a.secrets(), "") != "") {
+		return "the input is invalid, and the reason is not logged because it may quote a secret"
+	}
+	return sanitize(redact.KnownSecrets(failure.Message, a.secrets()), maxReasonLen)
 }
 
 func (a *arguments) secrets() (values []string) {

@@ -18,7 +18,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
-	"vmctl/vm/redact"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
@@ -142,7 +141,8 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 	}{io.MultiReader(bytes.NewReader(body), r.Body), r.Body}
 	api.SetCaller(r.Context(), r.Header) // tells the other node who the caller is, in case the call is forwarded
 
-	args := parseArguments(route.Fields(), r.URL.Query(), body)
+	query, _ := route.CanonicalQuery(r.URL.Query()) // the API handler refuses an invalid one
+	args := parseArguments(route.Fields(), query, body)
 	c := t.describe(r, who, args)
 	requested := sync.OnceFunc(func() { t.recordRequest(c, c.guests) })
 	if !t.isFailingRepeatedly(who) {
@@ -156,7 +156,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 			failure = api.Errorf(api.Unreachable, "the response was cut off; the call may or may not have taken effect")
 		}
 		if failure != nil {
-			t.recordFailure(c, failure.Code, sanitize(redact.KnownSecrets(failure.Message, args.secrets()), maxReasonLen))
+			t.recordFailure(c, failure.Code, args.loggedReason(failure))
 			return
 		}
 		requested()

@@ -238,3 +238,16 @@ func TestAbortedResponse(t *testing.T) {
 		}
 	}
 }
+
+func TestRefusedSecretsAreNotLogged(t *testing.T) {
+	for _, body := range []string{
+		`{"cloud_init": {"user_data": "password: hunter2 and more"}}`, `{"cloud_init": {"ssh_keys": ["hunter2 is private"]}}`,
+		`{"cloud_init": "password: hunter2"}`, "cloud_init:\n user_data: |\n hunter2",
+	} {
+		trail, journal := newTrail()
+		forwardCall(trail, respondWith(http.StatusBadRequest, `{"error": {"code": "`+string(api.Usage)+`", "message": "at hunter2"}}`), "PATCH /v1/vms/web", body)
+		if logged := fmt.Sprint(journal.events); strings.Contains(logged, "hunter2") || !strings.Contains(logged, "was refused") {
+			t.Errorf("%s: the log has %s", body, logged)
+		}
+	}
+}

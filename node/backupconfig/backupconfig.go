@@ -75,3 +75,19 @@ func CheckPlan(plan api.BackupPlan) error {
 	}
 	return nil
 }
+
+// CanonicalURL returns the same text for all spellings of a target's location.
+func CanonicalURL(location string) string {
+	if path, isDirectory := strings.CutPrefix(location, DirectoryScheme); isDirectory {
+		return DirectoryScheme + filepath.Clean(path)
+	}
+	return strings.TrimRight(location, "/")
+}
+
+// KeepSpelling returns stored if wanted is the same location, and otherwise wanted.
+func KeepSpelling(stored, wanted string) string {
+	if CanonicalURL(stored) == CanonicalURL(wanted) {
+		return stored
+	}
+	return wanted
+}

@@ -19,13 +19,14 @@ func applyCommand() *cli.Command {
 	return &cli.Command{
 		Name: "apply", Usage: "bring guests, pools, devices and backups to the state that files describe",
 		Description: "Each YAML document has a kind: guest (the default, as for 'vmctl vm create -f'), pool, device,\n" +
-			"backup-target or backup-schedule. All files are checked before the first change. What the files\n" +
-			"do not mention stays; only 'state: absent' removes something. Guests are never migrated.\n\n" +
+			"backup-target, backup-schedule or defaults. All files are checked before the first change. What the\n" +
+			"files do not mention stays; only 'state: absent' removes something. Guests are never migrated.\n\n" +
 			"Examples:\n   vmctl apply -f site/ --dry-run\n   vmctl --remote leeds apply -f common/ -f leeds/",
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "file", Aliases: []string{"f"}, Usage: "read this `FILE` or directory; - is standard input; can be repeated"},
 			&cli.BoolFlag{Name: "dry-run", Usage: "print the differences and change nothing", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "restart", Usage: "stop and start the guests whose changes need that", DisableDefaultText: true},
+			pendingFlag(),
 			&cli.DurationFlag{Name: "timeout", Value: time.Minute, Usage: "wait up to `TIME` for a guest to shut down, then kill it"},
 			forceFlag("skip the failover capacity, free space and MAC address checks"),
 		},
@@ -36,6 +37,9 @@ func applyCommand() *cli.Command {
 func applyFiles(c *cli.Context) error {
 	if _, err := exactArgs(c); err != nil || !c.IsSet("file") {
 		return cmp.Or(err, usageErrorf(c, "-f is missing"))
+	}
+	if c.Bool("restart") && c.Bool("pending") {
+		return usageErrorf(c, "give --restart or --pending, not both")
 	}
 	timeout, err := nonNegativeDuration(c, "timeout")
 	if err != nil {
@@ -53,7 +57,7 @@ func applyFiles(c *cli.Context) error {
 	addBucketSettings := func(t apply.Target, options *api.BackupTargetOptions) error {
 		return resolveBucket(awsOptions{File: t.Credentials, Profile: t.Profile, Region: t.Region, CAFile: t.CAFile, Getenv: os.Getenv}, options)
 	}
-	options := apply.Options{Restart: c.Bool("restart"), StopTimeout: timeout, AddBucketSettings: addBucketSettings}
+	options := apply.Options{Restart: c.Bool("restart"), Pending: c.Bool("pending"), StopTimeout: timeout, AddBucketSettings: addBucketSettings}
 	plan, err := apply.NewPlan(c.Context, agent, desired, options)
 	if err != nil {
 		return err
@@ -78,7 +82,7 @@ func applyFiles(c *cli.Context) error {
 			fmt.Fprintln(w, "dry run: nothing was changed")
 		}
 		if slices.ContainsFunc(plan.Changes, func(c apply.Change) bool { return c.Action == apply.NeedsRestart }) {
-			fmt.Fprintln(w, "some changes need a restart: apply them with --restart, or while their guests are stopped")
+			fmt.Fprintln(w, "some changes need a restart: apply them with --restart or --pending, or while their guests are stopped")
 		}
 	}), err)
 }

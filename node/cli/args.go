@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -144,7 +145,7 @@ func reorderArgs(app *cli.App, args []string) ([]string, error) {
 	if len(rest) > 0 {
 		s.arguments = append(s.arguments, rest[1:]...)
 	}
-	return s.result(), s.checkDuplicates()
+	return s.result(), cmp.Or(s.checkDuplicates(), s.badNumber)
 }
 
 // argSorter groups the elements of a command line by kind.
@@ -157,6 +158,7 @@ type argSorter struct {
 	arguments  []string
 	incomplete []string // set if the last flag lacks its value: a command line that makes the parser report this error
 	seenFlags  []string // primary names of the single-value command flags seen
+	badNumber  error
 }
 
 // checkDuplicates fails if a command flag was given twice. Global flags may be repeated, so that a
@@ -198,15 +200,17 @@ func (s *argSorter) consumeFlag(args []string) []string {
 	}
 	*target = append(*target, args[:length]...)
 	if flag := findFlag(append(s.command[:len(s.command):len(s.command)], s.global...), args[0]); flag != nil {
-		normalizeFlagValue((*target)[len(*target)-length:], flag)
+		if err := normalizeFlagValue((*target)[len(*target)-length:], flag); err != nil && s.badNumber == nil {
+			command := strings.Join(append([]string{"vmctl"}, s.path...), " ")
+			s.badNumber = api.Errorf(api.Usage, "%s: --%s: %v", command, flag.Names()[0], err).WithHint("See `%s --help`.", command)
+		}
 	}
 	return args[length:]
 }
 
-// normalizeFlagValue rewrites a duration, percentage or boolean in place, into the syntax that the
-// parser accepts. It leaves invalid values unchanged, so that the parser reports them with the
-// flag's name.
-func normalizeFlagValue(args []string, flag cli.Flag) {
+// normalizeFlagValue rewrites a number, duration, percentage or boolean into the syntax that the parser accepts. It
+// leaves it to the parser to report an invalid value, unless the parser would accept it, as it does 0x10 and NaN.
+func normalizeFlagValue(args []string, flag cli.Flag) error {
 	last := len(args) - 1
 	name, value, joined := strings.Cut(args[last], "=")
 	if last > 0 {
@@ -217,32 +221,54 @@ func normalizeFlagValue(args []string, flag cli.Flag) {
 	case *cli.DurationFlag:
 		duration, err := parse.Duration(value)
 		if err != nil {
-			return
+			return nil
 		}
 		normalized = duration.String()
-	case *cli.Float64Flag: // a float flag holds either a percentage or a number of seconds
-		if strings.Contains(flag.Usage, "`PERCENT`") {
-			normalized = strings.TrimSuffix(value, "%")
-			break
+	case *cli.IntFlag, *cli.IntSliceFlag, *cli.Uint64Flag:
+		n, err := parse.Integer(value)
+		if _, parserErr := strconv.ParseInt(strings.TrimSpace(value), 0, 64); err != nil {
+			return unlessParserRefuses(err, parserErr)
 		}
-		duration, err := parse.Duration(value)
-		if err != nil {
-			return
+		normalized = strconv.FormatInt(n, 10)
+	case *cli.Float64Flag:
+		n, err := parseFloatFlag(flag, value)
+		if _, parserErr := strconv.ParseFloat(value, 64); err != nil {
+			return unlessParserRefuses(err, parserErr)
 		}
-		normalized = strconv.FormatFloat(duration.Seconds(), 'g', -1, 64)
+		normalized = strconv.FormatFloat(n, 'g', -1, 64)
 	case *cli.BoolFlag:
 		on, err := parse.Bool(value)
 		if err != nil || !joined {
-			return
+			return nil
 		}
 		normalized = strconv.FormatBool(on)
 	default:
-		return
+		return nil
 	}
 	if joined {
 		normalized = name + "=" + normalized
 	}
 	args[last] = normalized
+	return nil
+}
+
+func unlessParserRefuses(err, parserErr error) error {
+	if parserErr != nil {
+		return nil
+	}
+	return err
+}
+
+// parseFloatFlag reads a value as what the flag's help calls it: a percentage, a number, or else a time.
+func parseFloatFlag(flag *cli.Float64Flag, value string) (float64, error) {
+	switch {
+	case strings.Contains(flag.Usage, "`PERCENT`"):
+		return parse.Number(strings.TrimSuffix(value, "%"))
+	case strings.Contains(flag.Usage, "`NUMBER`"):
+		return parse.Number(value)
+	}
+	duration, err := parse.Duration(value)
+	return duration.Seconds(), err
 }
 
 func (s *argSorter) result() []string {

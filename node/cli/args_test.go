@@ -172,3 +172,14 @@ func FuzzArrange(f *testing.F) {
 		}
 	})
 }
+
+func TestFlagsAreDecimal(t *testing.T) {
+	for flag, want := range map[string]string{
+		"--priority=010": "--priority=10", "--cpus=09": "--cpus=9", "--cpu-limit=500m": "--cpu-limit=500m",
+		"--cpus=0x10": `--cpus: "0x10" is not a whole number`, "--interval=NaN": `--interval: "NaN" is not a time`,
+	} {
+		if got := fmt.Sprint(reorderArgs(newApp(nil, nil, nil), []string{"vmctl", "vm", "set", "web", flag})); !strings.Contains(got, want) {
+			t.Errorf("%s: got %s, want %s", flag, got, want)
+		}
+	}
+}

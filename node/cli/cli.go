@@ -72,7 +72,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 			exportCommand(), importCommand(), imageCommand(), poolCommand(), deviceCommand(), applyCommand(),
 			migrateCommand(), haCommand(), ftCommand(),
 			eventsCommand(), statusCommand(), jobCommand(), topCommand(), balanceCommand(), webConsoleCommand(),
-			remoteCommand(), doctorCommand(), supportCommand(), guardCommand(), senderCommand(), watchdogCommand(),
+			remoteCommand(), doctorCommand(), selftestCommand(), supportCommand(), guardCommand(), senderCommand(), watchdogCommand(),
 		})),
 		Reader:                 stdin,
 		Writer:                 stdout,

@@ -39,7 +39,8 @@ var (
 		"backup": {"@guest"}, "backup init": nil, "backup target": nil,
 		"backup target rm": {"@target"}, "backup check": {"@target"}, "backup prune": {"@target"},
 		"migrate": {"@guest"}, "export": {"@guest"}, "ft": {"@guest"}, "top": {"@guest"},
-		"ha why": {"@guest"}, "ha promote": {"@guest"}, "ha what-if": {"@node witness"}, "ha mode": {"none fence bias"}, "node maintenance": {"on off"},
+		"ha drill": {"@guest"},
+		"ha why":   {"@guest"}, "ha promote": {"@guest"}, "ha what-if": {"@node witness"}, "ha mode": {"none fence bias"}, "node maintenance": {"on off"},
 		"pool rm": {"@pool"}, "device rm": {"@device"}, "remote rm": {"@remote"}, "image rm": {"@image"}, "job cancel": {"@job"},
 	}
 )

@@ -17,7 +17,7 @@ import (
 
 func haCommand() *cli.Command {
 	return commandGroup("ha", "inspect and control high availability: ownership, leases and failover",
-		haWhatIfCommand(),
+		haWhatIfCommand(), haDrillCommand(),
 		&cli.Command{Name: "status", Usage: "show the owner, epoch and lease of every guest", Action: haStatus},
 		&cli.Command{Name: "why", Usage: "explain why a guest is or is not running on this node", ArgsUsage: "VM", Action: haWhy},
 		&cli.Command{

@@ -64,12 +64,12 @@ func isHTTPURL(image string) bool {
 // downloadSpecImages asks the agent to download each image that the spec gives as a URL, and
 // returns the spec with local paths instead. The checksum applies to the first download.
 func downloadSpecImages(c *cli.Context, spec []byte, checksum string) ([]byte, error) {
-	var document yaml.Node
-	if parse.UnmarshalUntrustedYAML(spec, &document) != nil { // the agent reports the syntax error
+	document, err := parse.OnlyDocument(spec)
+	if err != nil { // the agent reports the syntax error
 		return spec, nil
 	}
 	fetched := false
-	for _, image := range diskImageNodes(&document) {
+	for _, image := range diskImageNodes(document) {
 		if !isHTTPURL(image.Value) {
 			continue
 		}
@@ -85,24 +85,14 @@ func downloadSpecImages(c *cli.Context, spec []byte, checksum string) ([]byte, e
 	if !fetched {
 		return spec, nil
 	}
-	return yaml.Marshal(&document)
+	return yaml.Marshal(document.Root())
 }
 
 // diskImageNodes returns the YAML nodes that hold the image of each disk in a spec.
-func diskImageNodes(document *yaml.Node) (images []*yaml.Node) {
-	child := func(mapping *yaml.Node, key string) *yaml.Node {
-		for i := 0; mapping.Kind == yaml.MappingNode && i+1 < len(mapping.Content); i += 2 {
-			if mapping.Content[i].Value == key {
-				return mapping.Content[i+1]
-			}
-		}
-		return &yaml.Node{}
-	}
-	for _, root := range document.Content {
-		for _, disk := range child(root, "disks").Content {
-			if image := child(disk, "image"); image.Kind == yaml.ScalarNode {
-				images = append(images, image)
-			}
+func diskImageNodes(spec parse.Document) (images []*yaml.Node) {
+	for _, disk := range spec.Field("disks").Items() {
+		if image := disk.Field("image").Root(); image.Kind == yaml.ScalarNode {
+			images = append(images, image)
 		}
 	}
 	return images

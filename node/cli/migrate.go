@@ -3,7 +3,6 @@ package cli
 import (
 	"encoding/json"
 	"fmt"
-	"strconv"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -141,7 +140,7 @@ func migrationOptions(c *cli.Context) (api.MigrationOptions, error) {
 		options.DowntimeSeconds = min(options.MaxDowntimeSeconds, options.DowntimeSeconds)
 	}
 	part, percent := strings.CutSuffix(c.String("max-slowdown"), "%")
-	slowdown, err := strconv.ParseFloat(strings.TrimSpace(part), 64)
+	slowdown, err := parse.Number(part)
 	switch {
 	case err != nil:
 		return options, usageErrorf(c, "--max-slowdown: %q is not a percentage, such as 50%%", c.String("max-slowdown"))

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -40,7 +41,7 @@ func nodeMaintenance(c *cli.Context) error {
 		fmt.Fprintf(w, "maintenance on node %s is %s\n", report.Node, ifElse(report.On, "on", "off"))
 		owners := ownersOf(c, report.Moved, report.Node)
 		for _, name := range report.Moved {
-			fmt.Fprintf(w, "%s\t%s\n", name, movedText(report.MovedStates[name], owners[name]))
+			fmt.Fprintf(w, "%s\t%s\n", name, movedText(report.MovedStates[name], owners[name], slices.Contains(report.Rebooted, name)))
 		}
 		for _, stay := range report.Stay {
 			fmt.Fprintf(w, "%s\tSTAYS: %s\n", stay.VM, stay.Reason)
@@ -79,11 +80,11 @@ func printDrainedReplicas(w *tabwriter.Writer, replicas *api.DrainedReplicas) {
 }
 
 // movedText describes the state of a drained guest on its new node, whose name is "" if it is not known.
-func movedText(state, node string) string {
+func movedText(state, node string, isRebooted bool) string {
 	node = cmp.Or(node, "another node")
 	switch state {
 	case "":
-		return "continues on " + node
+		return ifElse(isRebooted, "was stopped here, and boots on ", "continues on ") + node
 	case api.MovedStopped:
 		return "is stopped and belongs to " + node
 	}
@@ -130,7 +131,7 @@ func nodeShutdown(c *cli.Context) error {
 	err = printResult(c, report, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "node %s is shut down; its agent stops\n", report.Node)
 		for _, name := range report.Moved {
-			fmt.Fprintf(w, "%s\t%s\n", name, movedText(report.MovedStates[name], destination))
+			fmt.Fprintf(w, "%s\t%s\n", name, movedText(report.MovedStates[name], destination, slices.Contains(report.Rebooted, name)))
 		}
 		for _, stop := range report.Stopped {
 			fmt.Fprintf(w, "%s\twas stopped: %s\n", stop.VM, stop.Reason)

@@ -18,7 +18,7 @@ func TestMovedText(t *testing.T) {
 	for state, want := range map[string]string{
 		"": "continues on b", api.MovedStarting: "is starting on b", api.MovedStopped: "is stopped and belongs to b",
 	} {
-		if got := movedText(state, "b"); got != want {
+		if got := movedText(state, "b", false); got != want {
 			t.Errorf("%q: %s", state, got)
 		}
 	}
@@ -89,5 +89,12 @@ func TestDrainProgressOnTerminal(t *testing.T) {
 	const line = "1 of 3 guests done; db: pre-copy, 40 % of its disks; web: s"
 	if seen := <-output; !strings.HasPrefix(seen, "\r\x1b[K"+line+"\r") || strings.Contains(seen, "\n") {
 		t.Errorf("%q", seen)
+	}
+}
+
+func TestRebootedGuestIsNotSaidToContinue(t *testing.T) {
+	startFakeAgent(t, map[string]any{"node": "a", "moved": []string{"web"}, "rebooted": []string{"web"}})
+	if _, out, _ := run("", "node", "shutdown"); strings.Contains(out, "continues") || !strings.Contains(out, "boots on") {
+		t.Errorf("got %q", out)
 	}
 }

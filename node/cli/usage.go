@@ -66,8 +66,8 @@ func expectedValueHint(c *cli.Context, text string) string {
 		return ": give a time such as 0.5, 500ms or 5m"
 	case *cli.BoolFlag:
 		return ": use true or false"
-	case *cli.IntFlag, *cli.Uint64Flag:
-		return ": give a number"
+	case *cli.IntFlag, *cli.Uint64Flag, *cli.IntSliceFlag:
+		return ": give a number without a fraction"
 	}
 	return ""
 }

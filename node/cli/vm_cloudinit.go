@@ -34,12 +34,16 @@ func cloudInitFlags(change bool) []cli.Flag {
 		&cli.StringFlag{Name: "gateway", Usage: "default gateway `ADDRESS`, with --ip", DefaultText: unchanged},
 		&cli.StringSliceFlag{Name: "dns", Usage: "DNS server `ADDRESS`, with --ip; can be repeated", DefaultText: unchanged},
 		&cli.StringFlag{Name: "cloud-init", Usage: "read custom cloud-init user data from `FILE`", DefaultText: unchanged},
+		&cli.StringFlag{Name: "network-config", Usage: "read cloud-init's network configuration from `FILE`, instead of --ip", DefaultText: unchanged},
 	}
 }
 
 // cloudInitFields returns the spec's cloud_init fields for the flags that were given.
 func cloudInitFields(c *cli.Context) (map[string]any, error) {
 	fields := map[string]any{}
+	if c.String("network-config") != "" { // it replaces the stored addresses
+		fields["ip"], fields["gateway"], fields["dns"] = []string{}, "", []string{}
+	}
 	for flag, field := range map[string]string{"user": "user", "gateway": "gateway"} {
 		if c.IsSet(flag) {
 			fields[field] = c.String(flag)
@@ -73,15 +77,16 @@ func cloudInitFields(c *cli.Context) (map[string]any, error) {
 		}
 		fields["password"] = password
 	}
-	if c.IsSet("cloud-init") {
-		var data []byte
-		if file := c.String("cloud-init"); file != "" {
-			var err error
-			if data, err = parse.ReadTextFile(file); err != nil {
-				return nil, api.Errorf(api.Usage, "--cloud-init: %v", err)
+	for flag, field := range map[string]string{"cloud-init": "user_data", "network-config": "network_config"} {
+		if file := c.String(flag); file != "" {
+			data, err := parse.ReadTextFile(file)
+			if err != nil {
+				return nil, api.Errorf(api.Usage, "--%s: %v", flag, err)
 			}
+			fields[field] = string(data)
+		} else if c.IsSet(flag) {
+			fields[field] = ""
 		}
-		fields["user_data"] = string(data)
 	}
 	return fields, nil
 }

@@ -14,6 +14,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/vm/parse"
+	"vmctl/vm/specs"
 )
 
 func vmCreateCommand() *cli.Command {
@@ -108,14 +109,15 @@ func extractSpec(data []byte) []byte {
 		_, spec, _ := bytes.Cut(data, []byte("\n\n"))
 		return spec
 	}
-	var shown struct {
-		UUID string    `yaml:"uuid"`
-		Spec yaml.Node `yaml:"spec"`
-	}
-	if parse.UnmarshalUntrustedYAML(data, &shown) != nil || shown.UUID == "" || shown.Spec.Kind != yaml.MappingNode {
+	document, err := parse.OnlyDocument(data)
+	if err != nil { // the reader of the spec reports it
 		return data
 	}
-	spec, err := yaml.Marshal(&shown.Spec)
+	document, isEmbedded := specs.EmbeddedSpec(document)
+	if !isEmbedded {
+		return data
+	}
+	spec, err := yaml.Marshal(document.Root())
 	if err != nil {
 		return data
 	}
@@ -157,18 +159,20 @@ func vmSetCommand() *cli.Command {
 		Name: "set", Usage: "change the settings of a guest", ArgsUsage: "NAME",
 		Description: `Only the settings that you give are changed, and they apply immediately. Limits can be changed
 while the guest runs, as can CPUs and memory up to --max-cpus and --max-memory. For other
-hardware, the command tells you if the guest must be stopped first. See also 'vmctl vm disk'
-and 'vmctl vm nic'. To clear --after or --append, pass an empty value ('').
+hardware, stop the guest first, or store the change for its next start with --pending. See also
+'vmctl vm disk' and 'vmctl vm nic'. To clear --after or --append, pass an empty value ('').
 
 --nic can be repeated, and replaces all NICs of the guest. Separate its options with commas:
 ` + nicOptionsHelp + `
 
 Examples:
    vmctl vm set web --protection resume --interval 0.5
-   vmctl vm set web --memory 2G`,
+   vmctl vm set web --memory 2G --pending`,
 		Flags: append(specFlags(true),
 			&cli.StringFlag{Name: "remove-device", Usage: "take these host `DEVICES` from the guest, such as printer,scale"},
 			&cli.StringFlag{Name: "bus", Usage: "attach all disks to `BUS` (virtio or sata), or a single disk, as in disk1=virtio", DefaultText: "unchanged"},
+			pendingFlag(),
+			&cli.BoolFlag{Name: "discard-pending", Usage: "forget all pending changes", DisableDefaultText: true},
 			forceFlag("skip the failover capacity and MAC address checks")),
 		Action: func(c *cli.Context) error {
 			args, err := exactArgs(c, "NAME")
@@ -182,6 +186,9 @@ Examples:
 			if err != nil {
 				return err
 			}
+			if c.Bool("discard-pending") {
+				return discardPending(c, args[0], len(fields) > 0)
+			}
 			if len(fields) == 0 {
 				return usageErrorf(c, "nothing to change; give at least one flag")
 			}
@@ -191,7 +198,11 @@ Examples:
 			}
 			agent := agentClient(c)
 			agent.Force = c.Bool("force")
-			v, err := agent.Change(c.Context, args[0], change)
+			send := agent.Change
+			if c.Bool("pending") {
+				send = agent.ChangeOrDefer
+			}
+			v, err := send(c.Context, args[0], change)
 			if err != nil {
 				return err
 			}
@@ -199,7 +210,10 @@ Examples:
 				v.Warnings = append(v.Warnings, antiAffinityWarnings(c.Context, agent, v)...)
 			}
 			printWarnings(c, v.Warnings...)
-			return printResult(c, v, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s changed\n", v.Name) })
+			return printResult(c, v, func(w *tabwriter.Writer) {
+				fmt.Fprintf(w, "%s changed\n", v.Name)
+				printPending(w, v)
+			})
 		},
 	}
 }

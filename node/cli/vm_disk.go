@@ -99,7 +99,7 @@ func vmDiskMove(c *cli.Context) error {
 		return err
 	}
 	printWarnings(c, m.Warnings...)
-	fmt.Fprintf(c.App.Writer, "%sdisk %s of %s is in %s on %s\n", ifElse(options.Replica, "the replica of ", ""), m.Disk, m.VM, m.To, m.Node)
+	fmt.Fprintf(sanitizeOutput(c.App.Writer), "%sdisk %s of %s is in %s on %s\n", ifElse(options.Replica, "the replica of ", ""), m.Disk, m.VM, m.To, m.Node)
 	if m.PauseMS > 0 {
 		fmt.Fprintf(c.App.Writer, "the guest was paused for %.0f ms\n", m.PauseMS)
 	}
@@ -141,4 +141,14 @@ func diskMoveProgress(m api.DiskMove) string {
 	}
 	return fmt.Sprintf("%s of %s: %.0f %%, %s of %s%s",
 		m.Disk, m.VM, 100*m.Progress, formatBytes(m.CopiedBytes), formatBytes(m.TotalBytes), remainingText(m.RemainingSeconds))
+}
+
+func diskSizeText(d api.DiskFile) (text string) {
+	if d.SizeBytes > 0 {
+		text = "; " + formatBytes(d.SizeBytes)
+	}
+	if d.UsedBytes != nil {
+		text += ", " + formatBytes(*d.UsedBytes) + " used"
+	}
+	return text
 }

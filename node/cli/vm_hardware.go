@@ -25,7 +25,7 @@ func vmNICCommand() *cli.Command {
 const hotplugResyncNote = "A running, protected guest is paused for a moment, so that its replica stays in sync."
 
 func deviceAddCommand(kind, argument, example string) *cli.Command {
-	flags := []cli.Flag{forceFlag("skip the free space and MAC address checks")}
+	flags := []cli.Flag{pendingFlag(), forceFlag("skip the free space and MAC address checks")}
 	if kind == "disk" {
 		flags = append(flags, checksumFlag("a downloaded image"))
 	}
@@ -48,6 +48,9 @@ func deviceAddCommand(kind, argument, example string) *cli.Command {
 				}
 			} else if c.IsSet("checksum") {
 				return api.VM{}, usageErrorf(c, "--checksum applies only to an image that is downloaded, and there is none")
+			}
+			if c.Bool("pending") {
+				return agent.AddOrDefer(c.Context, name, kind+"s", options)
 			}
 			return agent.Add(c.Context, name, kind+"s", options)
 		}),
@@ -91,6 +94,7 @@ func deviceAction(argument string, do func(c *cli.Context, agent api.DeviceClien
 		printWarnings(c, v.Warnings...)
 		return printResult(c, v, func(w *tabwriter.Writer) {
 			fmt.Fprintf(w, "%s has %s\n", v.Name, cmp.Or(strings.Join(devices, ", "), "no disks and no NICs"))
+			printPending(w, v)
 		})
 	}
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -12,6 +13,8 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"vmctl/node/api"
+	"vmctl/vm/parse"
+	"vmctl/vm/specs"
 )
 
 // resyncProgressText formats the progress of a replica's resync, verification or seed, to be
@@ -81,18 +84,28 @@ func protectionText(v api.VM) string {
 	return strings.Join(parts, ", ")
 }
 
+func replicaHost(v api.VM) string {
+	if v.Protection.Level == specs.ProtectNone {
+		return "-"
+	}
+	return cmp.Or(cmp.Or(v.Replica, new(api.Replica)).Node, cmp.Or(v.Redundancy, new(api.Redundancy)).Partner, "-")
+}
+
 func printVMTable(w *tabwriter.Writer, vms []api.VM) {
 	hasAddresses := slices.ContainsFunc(vms, func(v api.VM) bool { return len(v.Addresses) > 0 })
 	hasLabels := slices.ContainsFunc(vms, func(v api.VM) bool { return len(v.Labels) > 0 })
 	hasBackups := slices.ContainsFunc(vms, func(v api.VM) bool { return v.Backup != nil })
-	fmt.Fprintf(w, "NAME\tSTATE\tOWNER\tEPOCH\tCPUS\tMEMORY\tPROTECTION%s%s\n",
-		ifElse(hasAddresses, "\tADDRESS", ""), ifElse(hasBackups, "\tBACKUP", "")+ifElse(hasLabels, "\tLABELS", ""))
+	hasPending := slices.ContainsFunc(vms, func(v api.VM) bool { return len(v.Pending) > 0 })
+	fmt.Fprintf(w, "NAME\tSTATE\tOWNER\tEPOCH\tCPUS\tMEMORY\tREPLICA\tPROTECTION%s%s\n",
+		ifElse(hasAddresses, "\tADDRESS", ""), ifElse(hasBackups, "\tBACKUP", "")+ifElse(hasLabels, "\tLABELS", "")+ifElse(hasPending, "\tPENDING", ""))
 	for _, v := range vms {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s", v.Name, ifElse(v.Template, "template", v.State), v.Owner, v.Epoch, v.CPUs, v.Memory, protectionText(v))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%s\t%s\t%s",
+			v.Name, ifElse(v.Template, "template", v.State), v.Owner, v.Epoch, v.CPUs, v.Memory, replicaHost(v), protectionText(v))
 		if hasAddresses {
 			fmt.Fprint(w, "\t", strings.Join(v.Addresses[:min(1, len(v.Addresses))], ""))
 		}
-		fmt.Fprintln(w, ifElse(hasBackups, "\t"+backupAgeText(v.Backup), "")+ifElse(hasLabels, "\t"+labelsText(v.Labels), ""))
+		fmt.Fprint(w, ifElse(hasBackups, "\t"+backupAgeText(v.Backup), "")+ifElse(hasLabels, "\t"+labelsText(v.Labels), ""))
+		fmt.Fprintln(w, ifElse(hasPending, "\t"+pendingKeys(v), ""))
 	}
 }
 
@@ -170,11 +183,12 @@ func printVM(w *tabwriter.Writer, v api.VM) {
 		fmt.Fprintf(w, "backup\t%s\n", backupSummaryText(*v.Backup))
 	}
 	for _, d := range v.Disks {
-		fmt.Fprintf(w, "disk\t%s, %s, in %s%s\n", d.Name, d.Format, d.Path, displacedText(d)+poolsText(d))
+		fmt.Fprintf(w, "disk\t%s, %s, in %s%s\n", d.Name, d.Format, d.Path, diskSizeText(d)+displacedText(d)+poolsText(d))
 		if d.Warning != "" {
 			fmt.Fprintf(w, "warning\t%s\n", d.Warning)
 		}
 	}
+	printPending(w, v)
 	for _, d := range v.Devices {
 		fmt.Fprintf(w, "device\t%s\n", guestDeviceText(d))
 	}
@@ -228,7 +242,7 @@ func specText(spec any) string {
 		return ""
 	}
 	var plain any
-	if yaml.Unmarshal(data, &plain) != nil {
+	if document, err := parse.OnlyDocument(data); err != nil || document.Root().Decode(&plain) != nil {
 		return ""
 	}
 	out, err := yaml.Marshal(plain)

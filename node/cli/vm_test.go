@@ -7,9 +7,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"go.yaml.in/yaml/v3"
-
 	"vmctl/node/api"
+	"vmctl/vm/parse"
 	"vmctl/vm/specs"
 )
 
@@ -27,13 +26,13 @@ func TestExportNameProblem(t *testing.T) {
 }
 
 func TestDiskImageNodes(t *testing.T) {
-	var document yaml.Node
-	const spec = "name: web\ndisks: [{size: 1G}, {image: https://a/b}, {image: /c}, 5]\ncloud_init: {user_data: 'image: https://x/y'}\n"
-	if err := yaml.Unmarshal([]byte(spec), &document); err != nil {
+	const spec = "name: web\ndisks: [{size: 1G}, {image: https://a/b}, {<<: {image: /c}}, 5]\ncloud_init: {user_data: 'image: https://x/y'}\n"
+	document, err := parse.OnlyDocument([]byte(spec))
+	if err != nil {
 		t.Fatal(err)
 	}
 	var found []string
-	for _, image := range diskImageNodes(&document) {
+	for _, image := range diskImageNodes(document) {
 		found = append(found, image.Value)
 	}
 	if got := strings.Join(found, " "); got != "https://a/b /c" {

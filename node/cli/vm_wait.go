@@ -148,6 +148,7 @@ func stateText(v api.VM, want string) string {
 const (
 	defaultLoginTimeout = 5 * time.Minute
 	loginPollInterval   = time.Second
+	loginReportInterval = 15 * time.Second // without a terminal
 )
 
 // awaitLogin polls until ready accepts the guest's login status. It waits through a boot or a failover, but not for
@@ -155,7 +156,9 @@ const (
 func awaitLogin(c *cli.Context, name string, timeout time.Duration, ready func(api.VM, api.LoginStatus) bool) (v api.VM, err error) {
 	agent := agentClient(c)
 	defer agent.Close()
-	for end := time.Now().Add(timeout); ; wait.Sleep(c.Context, loginPollInterval) {
+	line, began, reported := newProgressLine(c), time.Now(), time.Now()
+	defer line.Clear()
+	for end := began.Add(timeout); ; wait.Sleep(c.Context, loginPollInterval) {
 		if v, err = pollGuest(c.Context, agent, name, v); err != nil {
 			return v, err
 		}
@@ -164,7 +167,7 @@ func awaitLogin(c *cli.Context, name string, timeout time.Duration, ready func(a
 		if cancel(); err != nil {
 			status.Reason = api.AsError(err).Message
 		}
-		switch {
+		switch line.Clear(); {
 		case v.Template:
 			return v, templateWaitError(v.Name)
 		case !v.Run && v.State == "stopped":
@@ -173,6 +176,11 @@ func awaitLogin(c *cli.Context, name string, timeout time.Duration, ready func(a
 			return v, nil
 		case !time.Now().Before(end):
 			return v, api.Errorf(api.Failed, "%s accepts no login after %v: %s", v.Name, timeout, status.Reason).WithHint("See `vmctl vm logs %s`.", v.Name)
+		}
+		progress := fmt.Sprintf("waited %v of %v: %s", time.Since(began).Round(time.Second), timeout, status.Reason)
+		if line.Set(progress); line == nil && time.Since(reported) >= loginReportInterval {
+			fmt.Fprintln(sanitizeOutput(c.App.ErrWriter), progress)
+			reported = time.Now()
 		}
 	}
 }

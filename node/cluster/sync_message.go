@@ -1,7 +1,9 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"time"
 
@@ -104,6 +106,10 @@ type NodeInfo struct {
 	// KeepsWrites is set if the node never resumes a round of a migration in a failover, and deletes the disks of
 	// a guest that it has owned only if the guest's record has a records.Takeover with all their writes.
 	KeepsWrites bool `msgpack:"keeps_writes,omitempty"`
+	// KeepsPendingChanges is set if the node knows records.Guest.Pending.
+	KeepsPendingChanges bool `msgpack:"keeps_pending,omitempty"`
+	// TakesOverInDrills is set if the node knows ha.Heartbeat.Withholds.
+	TakesOverInDrills bool `msgpack:"drills,omitempty"`
 	// AnswersProbes is set if the node knows of fast failover, and a KernelProber does not disturb its agent.
 	AnswersProbes bool `msgpack:"answers_probes,omitempty"`
 	// Standbys holds, for each guest of which the node has a replica, the state of the QEMU process
@@ -156,6 +162,9 @@ type FailoverObstacles struct {
 // know. That node would ignore the field and give the guest different virtual hardware.
 func (i NodeInfo) CheckSupportsSpec(spec specs.Spec) error {
 	for _, field := range spec.FieldsUnknownToLastRelease() {
+		if reflect.ValueOf(i).IsZero() {
+			return errors.New("the guest's partner has not said yet what it supports")
+		}
 		if !slices.Contains(i.SpecFields, field) {
 			return fmt.Errorf("the version of vmctl on the guest's partner does not know %s: upgrade vmctl there", field)
 		}

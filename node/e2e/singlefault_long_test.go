@@ -67,7 +67,7 @@ func (b *testbed) expectSummary(h *lab.Host, protected bool, fragment string) {
 	b.t.Helper()
 	b.must(lab.Eventually(b.t.Context(), time.Minute, func() error {
 		status, err := h.API().Status(b.t.Context())
-		if err == nil && (status.Protected != protected || !strings.Contains(status.Summary, fragment)) {
+		if err == nil && (status.Protected != protected || !strings.Contains(fmt.Sprint(status.Summary, status.Risks), fragment)) {
 			err = fmt.Errorf("%s reports protected=%t: %s", h.Name, status.Protected, status.Summary)
 		}
 		return err

@@ -54,6 +54,7 @@ var rules = map[Kind]rule{
 	Restore:         {Spec | Disks | Placement, 0, long, "restore of snapshot {source}", "it is being restored from snapshot {source}"},
 	InstantRestore:  {Disks | Placement, 0, long, "instant restore", "its disks are still being streamed from backup target {source}"},
 	Migrate:         {Placement, Spec | Disks, long, "migration to {destination}", "it is being migrated to {destination}"},
+	Drill:           {All, 0, long, "drill", "its failover is being rehearsed"},
 	MoveReplica:     {Placement, 0, background, "move of the replica to {destination}", "its replica is being moved to {destination}"},
 	Remove:          {0, All, brief, "removal", "it is being removed"},
 	ReturnDisk:      {Disks, 0, background, "return of disk {disk}", "disk {disk} is being copied back to its file"},

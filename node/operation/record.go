@@ -41,6 +41,7 @@ const (
 
 // The kinds that are never stored, because an interruption leaves nothing to complete.
 const (
+	Drill           Kind = "drill"
 	Preview         Kind = "preview" // of a change or a migration
 	Snapshot        Kind = "snapshot"
 	MoveReplicaDisk Kind = "move-replica-disk" // to another pool of its host
@@ -77,6 +78,7 @@ type Record struct {
 	DeletesFile bool              `msgpack:"deletes_file,omitempty"`
 	Hardware    []byte            `msgpack:"hardware,omitempty"` // the hash of the new hardware, if it changes
 	Protection  *specs.Protection `msgpack:"protection,omitempty"`
+	Pending     *specs.Pending    `msgpack:"pending,omitempty"` // stored together with Protection
 	OnCrash     string            `msgpack:"on_crash,omitempty"`
 	ChangesCD   bool              `msgpack:"changes_cd,omitempty"`
 	Starts      bool              `msgpack:"starts,omitempty"` // the guest is started at the end

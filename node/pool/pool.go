@@ -22,7 +22,7 @@ import (
 )
 
 const (
-	maxPools     = 32
+	MaxPools     = 32
 	checkTimeout = 5 * time.Second
 	addTimeout   = 20 * time.Second
 )
@@ -322,8 +322,8 @@ func (m *Manager) checkAddable(pools map[string]definition, name string, pool de
 	switch {
 	case name == specs.LocalPool:
 		return errors.New("that is the name of the built-in pool in the state directory")
-	case len(pools) >= maxPools:
-		return fmt.Errorf("the limit of %d pools is reached", maxPools)
+	case len(pools) >= MaxPools:
+		return fmt.Errorf("the limit of %d pools is reached", MaxPools)
 	case strings.HasPrefix(pool.Path+"/", filepath.Join(m.stateDir, "guests")+"/"):
 		return fmt.Errorf("%s is managed by vmctl", pool.Path)
 	}

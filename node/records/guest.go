@@ -49,6 +49,8 @@ type Guest struct {
 	Operations operation.List `msgpack:"operations,omitempty"`
 	// Inherited identifies the record that the present owner found when it took the guest over.
 	Inherited *InheritedRecord `msgpack:"inherited,omitempty"`
+	// Pending holds the changes for the next start.
+	Pending *specs.Pending `msgpack:"pending,omitempty"`
 }
 
 // OwnProtection returns the protection that the user has configured. During a migration, the spec may have a higher level.
@@ -86,6 +88,10 @@ func (r Guest) Lacks(earlier Guest) bool {
 
 func (r Guest) specHash() []byte {
 	data, _ := json.Marshal(r.OwnSpec()) // unlike msgpack, JSON sorts the labels
+	if r.Pending != nil {
+		pending, _ := json.Marshal(r.Pending)
+		data = append(data, pending...)
+	}
 	sum := sha256.Sum256(data)
 	return sum[:8]
 }
@@ -127,6 +133,9 @@ func (r Guest) NewerThan(other Guest) bool {
 // and would drop: new hardware settings, new load balancing and protection settings, the takeovers and the operations.
 func (r Guest) newerSettings() int {
 	n := len(r.Spec.FieldsUnknownToLastRelease()) + len(r.Spec.Recovery.ApartFrom) + len(r.Takeovers) + len(r.Operations)
+	if r.Pending != nil {
+		n++
+	}
 	if r.Spec.Recovery.Pinned {
 		n++
 	}

@@ -29,7 +29,7 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 // Error codes that only the HTTPS API returns, not the agent's socket.
 const (
 	codeUnauthorized api.Code = "unauthorized"
-	codeForbidden    api.Code = "forbidden"
+	codeForbidden             = api.Forbidden
 )
 
 // anonymousTimeout limits the total duration of an unauthenticated request.
@@ -211,7 +211,7 @@ func (s *Server) sameOrigin(next http.Handler) http.Handler {
 // withCaller returns r with who in its context, so that the agent's audit trail names that user or
 // token as the caller.
 func withCaller(who Principal, r *http.Request) *http.Request {
-	return r.WithContext(api.WithCaller(r.Context(), api.Caller{User: who.Name, Address: r.RemoteAddr}))
+	return r.WithContext(api.WithCaller(r.Context(), api.Caller{User: who.Name, Address: r.RemoteAddr, Role: who.Role}))
 }
 
 //go:embed pages

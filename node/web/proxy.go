@@ -40,16 +40,14 @@ func (s *Server) proxyToAgent(w http.ResponseWriter, r *http.Request, who Princi
 			p.SetURL(&url.URL{Scheme: "http", Host: "vmctl"})
 			p.Out.Header = http.Header{
 				"Connection": p.Out.Header["Connection"], "Upgrade": p.Out.Header["Upgrade"],
-				api.NodeHeader: p.In.Header[api.NodeHeader], api.DetachHeader: p.In.Header[api.DetachHeader],
+				api.NodeHeader: p.In.Header[api.NodeHeader], api.DetachHeader: p.In.Header[api.DetachHeader], api.StartHeader: p.In.Header[api.StartHeader],
 			}
 			api.SetCaller(p.In.Context(), p.Out.Header)
 		},
 		ModifyResponse: func(response *http.Response) error {
-			// Redact secrets in guest specs for non-administrators. Skip the event list, which
-			// contains no specs and is too long to decode again.
-			if !who.Role.May(api.Administer) && r.Pattern != "GET /v1/events" && strings.HasSuffix(response.Header.Get("Content-Type"), "json") {
+			if !who.Role.May(api.Administer) && strings.HasSuffix(response.Header.Get("Content-Type"), "json") {
 				values := json.NewDecoder(response.Body)
-				response.Body, response.ContentLength = &redactingReader{Closer: response.Body, values: values}, -1
+				response.Body, response.ContentLength = &redactingReader{Closer: response.Body, redactor: s.redactorFor(who.Role), values: values}, -1
 				response.Header.Del("Content-Length")
 			}
 			return nil
@@ -58,55 +56,7 @@ func (s *Server) proxyToAgent(w http.ResponseWriter, r *http.Request, who Princi
 			writeError(w, http.StatusBadGateway, api.Errorf(api.Unreachable, "the agent does not answer: %v", err))
 		},
 	}
-	proxy.ServeHTTP(w, r)
-}
-
-// redactingReader streams JSON values and removes the spec fields that may contain secrets.
-type redactingReader struct {
-	io.Closer
-	values *json.Decoder
-	next   bytes.Buffer
-}
-
-func (d *redactingReader) Read(p []byte) (int, error) {
-	if d.next.Len() == 0 {
-		var raw json.RawMessage
-		if err := d.values.Decode(&raw); err != nil {
-			return 0, err
-		}
-		if !bytes.Contains(raw, []byte(`"spec"`)) { // nothing to redact; decoding a long list would take ten times its size in memory
-			d.next = *bytes.NewBuffer(append(raw, '\n'))
-			return d.next.Read(p)
-		}
-		var value any
-		tree := json.NewDecoder(bytes.NewReader(raw))
-		tree.UseNumber()
-		if err := tree.Decode(&value); err != nil {
-			return 0, err
-		}
-		redactSpecs(value)
-		if err := json.NewEncoder(&d.next).Encode(value); err != nil {
-			return 0, err
-		}
-	}
-	return d.next.Read(p)
-}
-
-func redactSpecs(value any) {
-	switch v := value.(type) {
-	case []any:
-		for _, child := range v {
-			redactSpecs(child)
-		}
-	case map[string]any:
-		if spec, ok := v["spec"].(map[string]any); ok {
-			delete(spec, "cloud_init")
-			delete(spec, "append")
-		}
-		for _, child := range v {
-			redactSpecs(child)
-		}
-	}
+	api.SuperviseUpload(proxy.ServeHTTP)(w, r)
 }
 
 // serveGuestConsole connects a WebSocket to a guest's screen or serial console.

@@ -28,15 +28,16 @@ const (
 // Server runs the web console and implements api.AccessManager.
 type Server struct {
 	*Authenticator
-	Options        records.Settings[api.ConsoleOptions]
-	Socket         string // path of the agent's API socket
-	CertificateDir string // directory of the self-signed certificate
-	Host           string // address by which clients reach this host; if empty, the hostname
-	RecordEvent    func(kind, text string)
-	Audit          DeniedRequestAuditor // if nil, rejected requests are not recorded
-	Alarm          func(on bool, text string)
-	OnStatusChange func() // may be nil
-	Log            *slog.Logger
+	Options         records.Settings[api.ConsoleOptions]
+	Socket          string // path of the agent's API socket
+	CertificateDir  string // directory of the self-signed certificate
+	Host            string // address by which clients reach this host; if empty, the hostname
+	RecordEvent     func(kind, text string)
+	Audit           DeniedRequestAuditor // if nil, rejected requests are not recorded
+	Alarm           func(on bool, text string)
+	BackupLocations func() []string // what only admins may read in errors and alarms; may be nil
+	OnStatusChange  func()          // may be nil
+	Log             *slog.Logger
 
 	mu     sync.Mutex
 	served api.ConsoleOptions

@@ -12,6 +12,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 	"golang.org/x/crypto/ssh"
+
+	"vmctl/vm/parse"
 )
 
 // dhcp is the value in CloudInit.IP for a NIC that gets its address by DHCP.
@@ -58,6 +60,9 @@ func (c *CloudInit) Check(nicCount int) (problems []string) {
 	}
 	if err := checkUserData(c.UserData); err != nil {
 		add("user_data: %v", err)
+	}
+	if err := c.checkNetworkConfig(); err != nil {
+		add("network_config: %v", err)
 	}
 	problems = append(problems, c.checkNetwork(nicCount)...)
 	return problems
@@ -111,6 +116,28 @@ func (c *CloudInit) checkNetwork(nicCount int) (problems []string) {
 	return problems
 }
 
+func (c *CloudInit) checkNetworkConfig() error {
+	switch {
+	case c.NetworkConfig == "":
+		return nil
+	case len(c.NetworkConfig) > maxTextSize:
+		return fmt.Errorf("it has %d bytes, but the limit is %d", len(c.NetworkConfig), maxTextSize)
+	case strings.Join(slices.Concat(c.IP, c.DNS), "")+c.Gateway != "":
+		return errors.New("it replaces ip, gateway and dns: give either")
+	}
+	document, err := parse.OnlyDocument([]byte(c.NetworkConfig))
+	if err != nil {
+		return err
+	}
+	if inner := document.Field("network"); inner.Root().Kind == yaml.MappingNode {
+		document = inner
+	}
+	if version := document.Field("version").Root().Value; version != "1" && version != "2" && document.Field("config").Root().Value != "disabled" {
+		return errors.New("cloud-init would ignore it: give `version: 1` or `version: 2`")
+	}
+	return nil
+}
+
 // CheckSSHKey validates a public SSH key in authorized_keys format, which may start with options.
 func CheckSSHKey(key string) error {
 	if !utf8.ValidString(key) || strings.ContainsFunc(key, unicode.IsControl) {
@@ -138,7 +165,7 @@ func checkUserData(text string) error {
 		return errors.New("it is not UTF-8 text")
 	}
 	if !slices.ContainsFunc(userDataPrefixes, func(begin string) bool { return strings.HasPrefix(text, begin) }) {
-		return fmt.Errorf("it begins with %.20q, and cloud-init would not know what it is: begin with #cloud-config, or #! for a script", text)
+		return errors.New("cloud-init would not know what it is: begin with #cloud-config, or #! for a script")
 	}
 	first, _, _ := strings.Cut(text, "\n")
 	if strings.TrimSpace(first) != "#cloud-config" {

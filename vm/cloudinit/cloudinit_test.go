@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"unicode/utf16"
@@ -238,6 +239,21 @@ func TestCloneIdentifiesItselfToDHCPByMAC(t *testing.T) {
 		match := map[string]any{"macaddress": testGuest.MACs[nic]}
 		if len(nics) != 1 || got["dhcp4"] != true || got["dhcp-identifier"] != "mac" || !reflect.DeepEqual(got["match"], match) {
 			t.Errorf("with the addresses %q: %v", ip, nics)
+		}
+	}
+}
+
+func TestOwnNetworkConfig(t *testing.T) {
+	own := &CloudInit{NetworkConfig: "network:\n  version: 2\n  ethernets: {eth0: {addresses: [10.0.0.5/24]}}\n"}
+	if files := own.files(GuestIdentity{}); own.Check(1) != nil || !slices.Contains(files, seedFile{"network-config", own.NetworkConfig}) {
+		t.Errorf("the problems are %q, and the files %q", own.Check(1), files)
+	}
+	if own.ForClonedGuest().NetworkConfig+own.ForCloneAt(nil, "", nil).NetworkConfig != "" {
+		t.Error("a clone inherits the addresses")
+	}
+	for _, bad := range []CloudInit{{NetworkConfig: "ethernets: {}"}, {NetworkConfig: "version: [2"}, {NetworkConfig: "version: 2", IP: []string{dhcp}}} {
+		if bad.Check(1) == nil {
+			t.Errorf("%+v is accepted", bad)
 		}
 	}
 }

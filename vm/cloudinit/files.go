@@ -1,6 +1,7 @@
 package cloudinit
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -27,7 +28,7 @@ func (c *CloudInit) files(g GuestIdentity) []seedFile {
 		id += fmt.Sprintf("-%d", c.Revision)
 	}
 	list := []seedFile{{"meta-data", "instance-id: " + quoteYAML(id) + "\nlocal-hostname: " + quoteYAML(g.Name) + "\n"}}
-	if network := c.networkConfig(g); network != "" {
+	if network := cmp.Or(c.NetworkConfig, c.networkConfig(g)); network != "" {
 		list = append(list, seedFile{"network-config", network})
 	}
 	if userData == "" {

@@ -27,6 +27,8 @@ type CloudInit struct {
 	DNS     []string `yaml:"dns,omitempty" json:"dns,omitempty" msgpack:"dns,omitempty"`
 	// UserData is the user's own cloud-init user data. It takes precedence over the fields above.
 	UserData string `yaml:"user_data,omitempty" json:"user_data,omitempty" msgpack:"user_data,omitempty"`
+	// NetworkConfig is the user's own network configuration, in cloud-init's version 1 or 2, instead of IP, Gateway and DNS.
+	NetworkConfig string `yaml:"network_config,omitempty" json:"network_config,omitempty" msgpack:"network_config,omitempty"`
 	// Revision increases with every change. It is part of the instance ID, so cloud-init reruns its
 	// once-per-instance steps.
 	Revision int `yaml:"revision,omitempty" json:"revision,omitempty" msgpack:"revision,omitempty"`
@@ -77,7 +79,7 @@ func (c *CloudInit) WithRevisionBumpedIfChanged(previous *CloudInit) *CloudInit 
 // stay with the original guest.
 func (c *CloudInit) ForClonedGuest() *CloudInit {
 	if c = c.Clone(); c != nil {
-		c.IP, c.Gateway, c.DNS, c.Revision, c.Cloned = nil, "", nil, 0, true
+		c.IP, c.Gateway, c.DNS, c.NetworkConfig, c.Revision, c.Cloned = nil, "", nil, "", 0, true
 	}
 	return c
 }
@@ -97,7 +99,7 @@ func (c *CloudInit) WithoutNIC(nicIndex int) *CloudInit {
 // those that it can reach.
 func (c *CloudInit) ForCloneAt(ip []string, gateway string, dns []string) *CloudInit {
 	c = cmp.Or(c.Clone(), new(CloudInit))
-	c.IP, c.Revision, c.Cloned = ip, 0, true
+	c.IP, c.NetworkConfig, c.Revision, c.Cloned = ip, "", 0, true
 	if c.Gateway = cmp.Or(gateway, c.dropUnreachable().Gateway); len(dns) > 0 {
 		c.DNS = dns
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net/url"
 	"os"
 	"path"
@@ -78,8 +79,10 @@ func OpenImportSource(ctx context.Context, sourcePath, extraDiskDir string) (*Im
 	switch {
 	case info.IsDir():
 		err = s.openDirectory(sourcePath, "")
+	case info.Mode().Type() == fs.ModeDevice:
+		s.disk = filepath.Base(sourcePath)
 	case !info.Mode().IsRegular():
-		err = fmt.Errorf("%w: it is neither a file nor a directory", ErrInvalidImportSource)
+		err = fmt.Errorf("%w: it is neither a file nor a directory nor a block device", ErrInvalidImportSource)
 	default:
 		err = s.openFile(ctx, sourcePath, info.Size())
 	}
@@ -254,6 +257,9 @@ func (m member) open() (io.ReadCloser, error) {
 // find looks up one of the source's files by the name that the VM description or a disk image's
 // header uses for it.
 func (s *ImportSource) find(name string) (member, error) {
+	if device := s.findDevice(name); device != "" {
+		return member{path: device}, nil
+	}
 	m, err := s.findLiteral(name)
 	unescaped, unescapeErr := url.PathUnescape(name) // OVF refers to files by URL
 	if errors.Is(err, ErrInvalidImportSource) && unescapeErr == nil && unescaped != name {
@@ -350,6 +356,10 @@ func (s *ImportSource) locate(name, slashed string) (string, error) {
 	}
 	if _, err := os.Stat(slashed); err == nil && path.IsAbs(slashed) {
 		return "", fmt.Errorf("%w: %.200q is in another directory", ErrOutsideImportSource, name)
+	}
+	if proxmoxVolume.MatchString(base) {
+		return "", fmt.Errorf("%w: the volume %.200q is not there: give --disk-dir /dev/VG for LVM, after `lvchange -ay -K VG/%s`, "+
+			"or --disk-dir /dev/zvol/DATASET for ZFS", ErrInvalidImportSource, name, base)
 	}
 	return "", fmt.Errorf("%w: the file %.200q is not there", ErrInvalidImportSource, name)
 }

@@ -14,6 +14,10 @@ import (
 // ResolveDisk returns the image files of a disk that the VM description names, including extents
 // and backing files. The result consists only of existing files that belong to s.
 func (s *ImportSource) ResolveDisk(d Disk) (disk.SourceImage, error) {
+	if device := s.findDevice(d.File); device != "" { // its guest may have written any header, so its format is not probed
+		file, err := disk.StatSourceDevice(device)
+		return disk.SourceImage{SourceImageFile: file, Format: "raw"}, err
+	}
 	var chain []disk.SourceImageFile
 	for _, name := range d.BackingChain() {
 		file, err := s.unpackedFile(name)

@@ -10,6 +10,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
+
+	"golang.org/x/text/unicode/norm"
 
 	"vmctl/vm/parse"
 )
@@ -38,6 +41,7 @@ type SourceGuest struct {
 	Notes []string
 	// RTCUsesLocalTime is set if the guest's hardware clock runs in local time.
 	RTCUsesLocalTime bool
+	IsTemplate       bool
 }
 
 // maxDevices limits the number of disks and of NICs in a description. No vmctl guest can have that
@@ -162,10 +166,32 @@ func (g SourceGuest) IsWindows() bool {
 
 var invalidNameChars = regexp.MustCompile(`[^a-z0-9.-]+`)
 
+// transliteration spells out the umlauts, and the letters that are not a Latin letter with an accent.
+var transliteration = strings.NewReplacer("ä", "ae", "ö", "oe", "ü", "ue", "ß", "ss", "æ", "ae", "œ", "oe", "ø", "o", "ł", "l", "đ", "d", "ð", "d", "þ", "th",
+	"ı", "i", "ħ", "h")
+
+// checkCounts refuses a description with a count or size that is given but unreadable, because the guest would silently get a default. The
+// arguments are pairs of a name and a value.
+func checkCounts(pairs ...string) error {
+	for pair := range slices.Chunk(pairs, 2) {
+		if text := strings.TrimSpace(pair[1]); text != "" {
+			if n, err := parse.Integer(text); err != nil || n < 0 || n > math.MaxInt32 {
+				return fmt.Errorf("%w: %s: %.40q is not a whole number from 0 to %d", errBadDescription, pair[0], text, math.MaxInt32)
+			}
+		}
+	}
+	return nil
+}
+
 // SanitizeGuestName converts a name from another hypervisor into a valid guest name. The result may
 // be empty.
 func SanitizeGuestName(name string) string {
-	name = strings.NewReplacer("ä", "ae", "ö", "oe", "ü", "ue", "ß", "ss", "é", "e", "è", "e", "..", ".").Replace(strings.ToLower(name))
+	name = strings.Map(func(r rune) rune {
+		if unicode.Is(unicode.Mn, r) {
+			return -1
+		}
+		return r
+	}, norm.NFKD.String(transliteration.Replace(strings.ToLower(norm.NFKC.String(name)))))
 	name = strings.Trim(invalidNameChars.ReplaceAllString(name, "-"), "-.")
 	for strings.Contains(name, "..") {
 		name = strings.ReplaceAll(name, "..", ".")
@@ -215,8 +241,8 @@ func parseQuantity(quantity, unit string, defaultUnit int64) (int64, error) {
 	if quantity == "" {
 		return 0, nil
 	}
-	number, err := strconv.ParseFloat(quantity, 64)
-	if err != nil || number < 0 || math.IsNaN(number) {
+	number, err := parse.Number(quantity)
+	if err != nil || number < 0 {
 		return 0, fmt.Errorf("%w: %.40q is not a size", errBadDescription, quantity)
 	}
 	factor := float64(defaultUnit)

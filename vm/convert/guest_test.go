@@ -66,7 +66,7 @@ func TestParse(t *testing.T) {
 			},
 			BootDisk:        1,
 			NICs:            []NIC{{MAC: "bc:24:11:12:34:56", Network: "vmbr0", Model: "virtio"}, {MAC: "bc:24:11:12:34:57", Network: "vmbr1", Model: "e1000"}},
-			OmittedFeatures: []string{cd, "firewall rules", tpm, omittedSnapshots},
+			OmittedFeatures: []string{"its notes", cd, "firewall rules", tpm, omittedSnapshots},
 		},
 	} {
 		text, err := os.ReadFile(filepath.Join("testdata", name))

@@ -180,6 +180,9 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err err
 	if arch := v.OS.Type.Arch; arch != "" && arch != "x86_64" && arch != "i686" {
 		return g, fmt.Errorf("%w: the guest is built for %.20s processors, but this host is x86-64", errBadDescription, arch)
 	}
+	if err := checkCounts("vcpu", v.CPUs.Most, "vcpu current", v.CPUs.Current); err != nil {
+		return g, err
+	}
 	g = SourceGuest{
 		DescriptionFormat: "libvirt",
 		Name:              strings.TrimSpace(v.Name),
@@ -251,6 +254,9 @@ func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err err
 		case n.Link.State == "down":
 			nic = nic.unplugged()
 		case len(n.Tags) == 1:
+			if err := checkCounts("vlan tag", n.Tags[0].ID); err != nil {
+				return g, err
+			}
 			nic.VLAN = parseCount(n.Tags[0].ID)
 		case len(n.Tags) > 1:
 			g.OmittedFeatures = append(g.OmittedFeatures, "a NIC's VLAN list (it receives all VLANs)")

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"vmctl/vm/parse"
 )
 
 // ovfEnvelope is the root of an OVF descriptor. Elements are matched without their namespace,
@@ -197,6 +199,9 @@ func (e ovfEnvelope) addHardware(g *SourceGuest, section ovfSection, boot []ovfB
 		}
 		switch item.Resource {
 		case resourceCPU:
+			if err := checkCounts("VirtualQuantity", item.Quantity, "sockets", item.Sockets, "cores", item.Cores); err != nil {
+				return err
+			}
 			g.CPUs = parseCount(item.Quantity)
 			if sockets := parseCount(item.Sockets); sockets > 0 {
 				g.CPUs = sockets * max(1, parseCount(item.Cores))
@@ -410,11 +415,11 @@ func firstNonEmpty(list ...string) string {
 
 // parseCount parses a non-negative integer. It returns 0 if text is empty or invalid.
 func parseCount(text string) int {
-	n, err := strconv.Atoi(strings.TrimSpace(text))
+	n, err := parse.Integer(text)
 	if err != nil || n < 0 {
 		return 0
 	}
-	return n
+	return int(n)
 }
 
 // parseFirmware maps the firmware names of all formats (efi, uefi, EFI64, ovmf, bios, seabios) to

@@ -2,7 +2,9 @@ package convert
 
 import (
 	"fmt"
+	"path"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -18,6 +20,8 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 	values, sections := map[string]string{}, map[string]bool{}
 	for line := range strings.Lines(string(text)) {
 		switch {
+		case strings.HasPrefix(line, "#") && !strings.HasPrefix(line, "#qmdump#") && len(sections) == 0:
+			values["description"] = line
 		case strings.HasPrefix(line, "[PENDING]"):
 			sections["its pending changes"] = true
 		case strings.HasPrefix(line, "[special:"):
@@ -40,6 +44,7 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 		CPUs:              max(1, parseCount(values["cores"])) * max(1, parseCount(values["sockets"])),
 		Firmware:          firstNonEmpty(parseFirmware(values["bios"]), BIOS),
 		RTCUsesLocalTime:  values["localtime"] == "1",
+		IsTemplate:        values["template"] == "1",
 	}
 	if arch := values["arch"]; arch != "" && arch != "x86_64" {
 		return g, fmt.Errorf("%w: it is a container, or built for %.20s processors", errBadDescription, arch)
@@ -48,8 +53,13 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 		g.CPUs = online
 	}
 	memory, _, _ := strings.Cut(strings.TrimPrefix(values["memory"], "current="), ",")
+	if err := checkCounts("memory", memory, "cores", values["cores"], "sockets", values["sockets"], "vcpus", values["vcpus"]); err != nil {
+		return g, err
+	}
 	g.Memory = int64(parseCount(firstNonEmpty(memory, "512"))) << 20
 	_, g.UUID = proxmoxOption(values["smbios1"], "uuid")
+	var storages []string // of each disk
+	uses := map[string]int{}
 	for _, key := range naturalSortedKeys(values) {
 		value := values[key]
 		switch {
@@ -72,9 +82,11 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 				return g, err
 			}
 			// The disk is given as STORAGE:VOLUME or as a path. Drop the storage name.
-			if _, name, ok := strings.Cut(volume, ":"); ok {
-				volume = name
+			storage := ""
+			if prefix, name, ok := strings.Cut(volume, ":"); ok && !path.IsAbs(volume) {
+				storage, volume = prefix, name
 			}
+			storages, uses[volume] = append(storages, storage), uses[volume]+1
 			d := Disk{File: volume, Size: bytes, Bus: strings.TrimRight(key, "0123456789"), Slot: key}
 			if _, format := proxmoxOption(value, "format"); format == "raw" || strings.HasSuffix(volume, ".raw") {
 				d.Format = "raw"
@@ -97,6 +109,9 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 			}
 			_, tag := proxmoxOption(value, "tag")
 			_, down := proxmoxOption(value, "link_down")
+			if err := checkCounts(key+" tag", tag); err != nil {
+				return g, err
+			}
 			nic := NIC{MAC: mac, Network: bridge, VLAN: parseCount(tag), Model: model}
 			if down == "1" {
 				nic = nic.unplugged()
@@ -115,14 +130,23 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 			g.OmittedFeatures = append(g.OmittedFeatures, "a CPU limit")
 		case key == "onboot" && value == "1":
 			g.OmittedFeatures = append(g.OmittedFeatures, "autostart with the host")
-		case key == "ipconfig0":
-			g.OmittedFeatures = append(g.OmittedFeatures, "settings for cloud-init")
+		case slices.Contains(proxmoxCloudInit, strings.TrimRight(key, "0123456789")):
+			if omitted := "settings for cloud-init"; !sections[omitted] {
+				g.OmittedFeatures, sections[omitted] = append(g.OmittedFeatures, omitted), true
+			}
 		case strings.HasPrefix(key, "unused"):
 			g.OmittedFeatures = append(g.OmittedFeatures, fmt.Sprintf("the unused disk %.100q", value))
 		default:
-			if omitted := proxmoxOmitted[strings.TrimRight(key, "0123456789")]; omitted != "" {
-				g.OmittedFeatures = append(g.OmittedFeatures, omitted)
+			if kind := strings.TrimRight(key, "0123456789"); proxmoxOmitted[kind] != "" {
+				g.OmittedFeatures = append(g.OmittedFeatures, proxmoxOmitted[kind])
+			} else if !slices.Contains(proxmoxCovered, kind) && value != "0" {
+				g.OmittedFeatures = append(g.OmittedFeatures, fmt.Sprintf("the setting %.40s", key))
 			}
+		}
+	}
+	for i, d := range g.Disks {
+		if uses[d.File] > 1 { // each storage numbers its volumes from 0
+			g.Disks[i].File = path.Join(storages[i], d.File)
 		}
 	}
 	for _, omitted := range []string{omittedSnapshots, "its pending changes"} {
@@ -135,25 +159,35 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 	return g, nil
 }
 
+// proxmoxCovered lists the keys that are imported, that another note covers, or that only record the source's history. Any key in
+// no list is reported as left out.
+var (
+	proxmoxCovered = strings.Fields("name ostype cores sockets vcpus memory bios localtime arch smbios boot bootdisk template " +
+		"agent efidisk scsihw rng meta digest parent lock vmgenid runningcpu runningmachine")
+	proxmoxCloudInit = strings.Fields("ipconfig ciuser cipassword cicustom citype ciupgrade sshkeys nameserver searchdomain")
+)
+
 // proxmoxOmitted describes the features that are not imported, by configuration key without its
 // trailing number, such as hostpci for hostpci0.
 var proxmoxOmitted = map[string]string{
-	"hostpci":    "a passed-through host device",
-	"usb":        "a passed-through host device",
-	"tpmstate":   "a TPM and the secrets sealed with it",
-	"audio":      "a sound card",
-	"serial":     "a serial port",
-	"parallel":   "a parallel port",
-	"virtiofs":   "a shared host directory",
-	"watchdog":   "a watchdog",
-	"ivshmem":    "shared memory",
-	"args":       "its own QEMU arguments",
-	"hookscript": "a hook script",
-	"startup":    "its start order",
-	"affinity":   "CPU pinning",
-	"hugepages":  "huge pages",
-	"cpu":        "its CPU model",
-	"vmstate":    omittedMemory,
+	"hostpci":     "a passed-through host device",
+	"usb":         "a passed-through host device",
+	"tpmstate":    "a TPM and the secrets sealed with it",
+	"audio":       "a sound card",
+	"serial":      "a serial port",
+	"parallel":    "a parallel port",
+	"virtiofs":    "a shared host directory",
+	"watchdog":    "a watchdog",
+	"ivshmem":     "shared memory",
+	"args":        "its own QEMU arguments",
+	"hookscript":  "a hook script",
+	"startup":     "its start order",
+	"affinity":    "CPU pinning",
+	"hugepages":   "huge pages",
+	"cpu":         "its CPU model",
+	"description": "its notes",
+	"tags":        "its tags",
+	"vmstate":     omittedMemory,
 }
 
 // proxmoxOption parses "first,key=value,..." and returns the first item and the value of key.

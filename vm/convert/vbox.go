@@ -130,6 +130,9 @@ func parseVBox(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err error)
 		}
 		return g, fmt.Errorf("%w: %s", errBadDescription, why)
 	}
+	if err := checkCounts("CPU count", m.Hardware.CPU.Count, "RAMSize", m.Hardware.Memory.MiB); err != nil {
+		return g, err
+	}
 	g = SourceGuest{
 		DescriptionFormat: "VirtualBox", Name: m.Name, UUID: strings.Trim(m.UUID, "{}"), OS: m.System,
 		CPUs: max(1, parseCount(m.Hardware.CPU.Count)), Memory: int64(parseCount(m.Hardware.Memory.MiB)) << 20,

@@ -72,9 +72,13 @@ func parseVMX(data []byte) (g SourceGuest, err error) {
 		return g, fmt.Errorf("%w: it is not a VMware .vmx file, or it is encrypted", errBadDescription)
 	}
 	on := func(key string) bool { return strings.EqualFold(values[key], "true") }
+	if err := checkCounts("numvcpus", values["numvcpus"], "memsize", values["memsize"]); err != nil {
+		return g, err
+	}
 	g = SourceGuest{
 		DescriptionFormat: "VMware", Name: values["displayname"], OS: values["guestos"], CPUs: max(1, parseCount(values["numvcpus"])),
 		Memory: int64(parseCount(firstNonEmpty(values["memsize"], "256"))) << 20, Firmware: firstNonEmpty(parseFirmware(values["firmware"]), BIOS),
+		IsTemplate: on("templatevm"),
 	}
 	if id := strings.NewReplacer(" ", "", "-", "").Replace(values["uuid.bios"]); len(id) == 32 {
 		g.UUID = strings.ToLower(strings.Join([]string{id[:8], id[8:12], id[12:16], id[16:20], id[20:]}, "-"))

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -18,6 +19,30 @@ type SourceImageFile struct {
 	Offset, Size int64
 	// Info identifies the file at Path as it was when its header was read.
 	Info os.FileInfo
+
+	sectorsChanged int64 // of a block device, which has no time of modification
+}
+
+// StatSourceDevice returns the block device at path, unless it is mounted or part of another device.
+func StatSourceDevice(path string) (SourceImageFile, error) {
+	file, err := os.OpenFile(path, os.O_RDONLY|unix.O_EXCL, 0)
+	if errors.Is(err, unix.EBUSY) {
+		return SourceImageFile{}, fmt.Errorf("%s is in use on this host: unmount it, or import a snapshot of it", path)
+	} else if err != nil {
+		return SourceImageFile{}, err
+	}
+	defer file.Close()
+	info, err := file.Stat()
+	size, seekErr := file.Seek(0, io.SeekEnd)
+	return SourceImageFile{Path: path, Size: size, Info: info, sectorsChanged: SectorsChanged(path)}, cmp.Or(err, seekErr)
+}
+
+// IsDevice reports whether f is a block device.
+func (f SourceImageFile) IsDevice() bool { return f.Info.Mode().Type() == os.ModeDevice }
+
+// CheckUnchanged fails if something has written to f since it was found.
+func (f SourceImageFile) CheckUnchanged() error {
+	return f.WithReader(func(*io.SectionReader) error { return nil })
 }
 
 // StatSourceImageFile returns the regular file at path.
@@ -33,7 +58,9 @@ func StatSourceImageFile(path string) (SourceImageFile, error) {
 }
 
 // InArchive reports whether f covers only part of the file at Path.
-func (f SourceImageFile) InArchive() bool { return f.Offset != 0 || f.Size != f.Info.Size() }
+func (f SourceImageFile) InArchive() bool {
+	return f.Offset != 0 || f.Size != f.Info.Size() && !f.IsDevice()
+}
 
 // open fails if the file was replaced or modified since StatSourceImageFile, because its header may now refer to
 // other files.
@@ -43,7 +70,8 @@ func (f SourceImageFile) open() (*os.File, error) {
 		return nil, err
 	}
 	now, err := file.Stat()
-	if err == nil && (!os.SameFile(now, f.Info) || now.Size() != f.Info.Size() || !now.ModTime().Equal(f.Info.ModTime())) {
+	if err == nil && (!os.SameFile(now, f.Info) || now.Size() != f.Info.Size() || !now.ModTime().Equal(f.Info.ModTime()) ||
+		f.IsDevice() && SectorsChanged(f.Path) != f.sectorsChanged) {
 		err = fmt.Errorf("%s has changed while it was read: stop whatever writes to it, and try again", f.Path)
 	}
 	if err != nil {
@@ -154,6 +182,9 @@ func (g *graph) options(s SourceImage) (map[string]any, error) {
 		return nil, err
 	}
 	file := map[string]any{"driver": "file", "filename": g.inherit(opened, s.Path)}
+	if len(s.Extents) == 0 && s.IsDevice() {
+		file["driver"] = "host_device"
+	}
 	if len(s.Extents) == 0 && s.InArchive() {
 		file = map[string]any{"driver": "raw", "offset": s.Offset, "size": s.Size, "file": file}
 	}

@@ -1,11 +1,8 @@
 package parse
 
 import (
-	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"reflect"
 	"regexp"
@@ -17,8 +14,6 @@ import (
 	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
-
-	"vmctl/vm/redact"
 )
 
 // ErrEmpty means that a file contains no document.
@@ -48,47 +43,23 @@ var builtinExpected = map[string]string{
 func DecodeYAML(data []byte, into any, hints ErrorHints) error {
 	decodeMu.Lock()
 	defer decodeMu.Unlock()
-	err := decodeDocument(NormalizeText(data), into, hints)
-	if problems, ok := errors.AsType[Problems](err); ok {
-		secrets := redact.FindSecrets(string(NormalizeText(data)))
-		for i, problem := range problems { // the problems quote the file, which may hold secrets
-			problems[i] = redact.Text(redact.KnownSecrets(problem, secrets))
-		}
-		return problems.shortened()
+	document, err := OnlyDocument(data)
+	if err != nil {
+		return err
 	}
-	return err
+	return document.Decode(into, hints)
 }
 
 // decodeMu serializes DecodeYAML, so that the memory use of concurrent requests does not add up.
 var decodeMu sync.Mutex
 
-func decodeDocument(data []byte, into any, hints ErrorHints) error {
-	if err := CheckDocumentSize(data); err != nil {
-		return err
-	}
-	decoder := yaml.NewDecoder(bytes.NewReader(data))
-	var document, more yaml.Node
-	if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
-		return ErrEmpty
-	} else if err != nil {
-		return Problems{cmp.Or(syntaxHint(data), yamlErrorHints.Replace(strings.TrimPrefix(err.Error(), "yaml: ")))}
-	}
-	if hint := syntaxHint(data); hint != "" && document.Content[0].Kind == yaml.ScalarNode {
-		return Problems{hint}
-	}
-	if err := decoder.Decode(&more); err == nil {
-		return Problems{fmt.Sprintf("line %d: a second YAML document begins here: merge it into the first one, or move it to its own file", more.Line)}
-	} else if !errors.Is(err, io.EOF) {
-		return Problems{"the file continues after the end of the document: indent top-level keys equally, and remove `---` and `...`"}
-	}
-	if err := checkShape(&document); err != nil {
-		return err
-	}
+// Decode is like DecodeYAML for one of a file's documents.
+func (d Document) Decode(into any, hints ErrorHints) error {
 	top := reflect.TypeOf(into).Elem()
-	r := normalizer{hints: hints, top: top, seen: map[*yaml.Node]bool{}}
-	r.walk(document.Content[0], top, "")
+	r := normalizer{hints: hints, top: top}
+	r.walk(d.root, top, "")
 	var typed *yaml.TypeError
-	if err := document.Decode(into); errors.As(err, &typed) {
+	if err := d.root.Decode(into); errors.As(err, &typed) {
 		for _, text := range typed.Errors {
 			r.problems = append(r.problems, hints.explain(text))
 		}
@@ -96,7 +67,7 @@ func decodeDocument(data []byte, into any, hints ErrorHints) error {
 		r.problems = append(r.problems, strings.TrimPrefix(err.Error(), "yaml: "))
 	}
 	if len(r.problems) > 0 {
-		return r.problems
+		return d.withoutSecrets(r.problems)
 	}
 	return nil
 }
@@ -118,7 +89,6 @@ func (w ErrorHints) explain(text string) string {
 type normalizer struct {
 	hints    ErrorHints
 	top      reflect.Type
-	seen     map[*yaml.Node]bool // aliases may refer to a node many times
 	problems Problems
 }
 
@@ -130,22 +100,23 @@ var unmarshalerType = reflect.TypeFor[yaml.Unmarshaler]()
 
 // walk checks a node that will be decoded into typ. field is the node's key in the file.
 func (r *normalizer) walk(node *yaml.Node, typ reflect.Type, field string) {
-	if node.Kind == yaml.AliasNode {
-		node = node.Alias
-	}
 	if typ.Kind() == reflect.Pointer {
 		typ = typ.Elem()
 	}
-	if r.seen[node] || reflect.PointerTo(typ).Implements(unmarshalerType) {
+	if reflect.PointerTo(typ).Implements(unmarshalerType) {
 		return
 	}
-	r.seen[node] = true
 	switch {
 	case node.Kind == yaml.ScalarNode:
 		r.normalizeScalar(node, typ, field)
 	case node.Kind == yaml.SequenceNode && typ.Kind() == reflect.Slice:
+		node.Content = slices.DeleteFunc(node.Content, func(item *yaml.Node) bool { return item.ShortTag() == "!!null" }) // as the decoder does
 		for _, item := range node.Content {
 			r.walk(item, typ.Elem(), field)
+		}
+	case node.Kind == yaml.MappingNode && typ.Kind() == reflect.Map:
+		for i := 1; i < len(node.Content); i += 2 {
+			r.walk(node.Content[i], typ.Elem(), field)
 		}
 	case node.Kind == yaml.MappingNode && typ.Kind() == reflect.Struct:
 		known := yamlFields(typ)
@@ -153,7 +124,7 @@ func (r *normalizer) walk(node *yaml.Node, typ reflect.Type, field string) {
 			key := node.Content[i]
 			if fieldType, ok := known[key.Value]; ok {
 				r.walk(node.Content[i+1], fieldType, key.Value)
-			} else if key.ShortTag() != "!!merge" {
+			} else {
 				suggestion := ""
 				if len(r.problems) < maxProblems { // later problems are only counted
 					suggestion = suggestField(key.Value, typ, r.top)
@@ -174,13 +145,12 @@ func (r *normalizer) normalizeScalar(node *yaml.Node, typ reflect.Type, field st
 		return
 	}
 	var err error
-	quoted := node.ShortTag() == "!!str"
-	switch {
+	switch zero := reflect.Zero(typ); {
 	case typ == reflect.TypeFor[time.Duration]():
 		var duration time.Duration
 		duration, err = Duration(node.Value)
 		*node = yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: duration.String(), Line: node.Line}
-	case typ.Kind() == reflect.Float64 && quoted && strings.HasSuffix(field, secondsSuffix):
+	case typ.Kind() == reflect.Float64 && !decimal.MatchString(node.Value) && strings.HasSuffix(field, secondsSuffix):
 		var duration time.Duration
 		duration, err = Duration(node.Value)
 		*node = yaml.Node{Kind: yaml.ScalarNode, Value: strconv.FormatFloat(duration.Seconds(), 'g', -1, 64), Line: node.Line}
@@ -188,10 +158,16 @@ func (r *normalizer) normalizeScalar(node *yaml.Node, typ reflect.Type, field st
 		var on bool
 		on, err = Bool(node.Value)
 		*node = yaml.Node{Kind: yaml.ScalarNode, Tag: "!!bool", Value: strconv.FormatBool(on), Line: node.Line}
-	case quoted && (typ.Kind() == reflect.Int || typ.Kind() == reflect.Float64):
-		if _, parseErr := strconv.ParseFloat(node.Value, 64); parseErr == nil {
-			node.Tag, node.Style = "", 0
-		}
+	case zero.CanInt() || zero.CanUint():
+		var n int64
+		n, err = Integer(node.Value)
+		*node = yaml.Node{Kind: yaml.ScalarNode, Value: strconv.FormatInt(n, 10), Line: node.Line}
+	case zero.CanFloat():
+		var n float64
+		n, err = Number(node.Value)
+		*node = yaml.Node{Kind: yaml.ScalarNode, Value: strconv.FormatFloat(n, 'g', -1, 64), Line: node.Line}
+	case typ.Kind() == reflect.String && len(node.Value) > maxText:
+		err = fmt.Errorf("the text is longer than %v", Size(maxText))
 	}
 	if err != nil {
 		r.addProblem(node.Line, "%s: %v", field, err)

@@ -57,8 +57,8 @@ func TestDecode(t *testing.T) {
 func TestDecodeRejects(t *testing.T) {
 	for file, want := range map[string]string{
 		" name: a\ncount: 2\n":            "continues after the end",
-		"name: a\n...\ncount: 2\n":        "continues after the end",
-		"name: a\n---\ncount: 2\n":        "line 2: a second YAML document",
+		"name: a\n...\ncount: 2\n":        "line 3: a second YAML document",
+		"name: a\n---\ncount: 2\n":        "line 3: a second YAML document",
 		"name: [\n":                       "line 1",
 		"name: a\n count: 2\n":            "line 2: indent keys of the same level equally",
 		"# x\n\tname: a\n":                "line 2: a tab",
@@ -72,7 +72,7 @@ func TestDecodeRejects(t *testing.T) {
 		"wait: 3\n":                       `unknown field "wait" of a thing`,
 		"Kept: x\n":                       `unknown field "Kept"`,
 		"zzz: x\n":                        `unknown field "zzz" of a thing`,
-		"part: {wait: soon}\ncount: many": "line 1: wait: \"soon\" is not a time such as 30s, 5m, 12h or 7d\n  line 2: `many`: a whole number is expected here",
+		"part: {wait: soon}\ncount: many": "line 1: wait: \"soon\" is not a time such as 30s, 5m, 12h or 7d\n  line 2: count: \"many\" is not a whole number",
 		"name: a\nname: b\n":              "already defined",
 		"[1]":                             "line 1: a thing is expected here",
 	} {
@@ -144,7 +144,7 @@ func TestAliasesAndMergesAreRead(t *testing.T) {
 	if err := DecodeYAML([]byte(document), &read, ErrorHints{}); err != nil {
 		t.Fatal(err)
 	}
-	if err := UnmarshalUntrustedYAML([]byte(document), &unmarshalled); err != nil {
+	if tree, err := OnlyDocument([]byte(document)); err != nil || tree.Root().Decode(&unmarshalled) != nil {
 		t.Fatal(err)
 	}
 	for _, got := range []sample{read, unmarshalled} {
@@ -159,7 +159,7 @@ func FuzzDecodeIsBounded(f *testing.F) {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		_ = UnmarshalUntrustedYAML(data, new(sample)) // must not panic
+		_ = DecodeJSON(data, new(sample)) // must not panic
 		if err := DecodeYAML(data, new(sample), ErrorHints{}); err != nil && len(err.Error()) > 10_000 {
 			t.Errorf("the error message is %d bytes long", len(err.Error()))
 		}

@@ -2,9 +2,13 @@ package parse
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
+	"unicode"
 
 	"go.yaml.in/yaml/v3"
+
+	"vmctl/vm/redact"
 )
 
 // Limits of a document. The YAML library needs a few hundred bytes per value, compares every key of
@@ -25,24 +29,30 @@ const (
 	maxProblemLength = 400 // bytes
 )
 
-// UnmarshalUntrustedYAML is yaml.Unmarshal for untrusted input: it applies the same limits as
-// DecodeYAML.
-func UnmarshalUntrustedYAML(data []byte, into any) error {
-	if err := CheckDocumentSize(data); err != nil {
-		return err
+// Limits of a text value, in bytes. Most fields have a lower one of their own.
+const (
+	maxLine = 4 << 10
+	maxText = 256 << 10
+)
+
+// multiLineField matches the fields, other than secrets, that hold prose or PEM.
+var multiLineField = regexp.MustCompile(`^(description|console|ca|cert|certificate)$`)
+
+// CheckText rejects a value that is too long for its field, or that could disturb a terminal or a table.
+func CheckText(field, value string) error {
+	limit, isForbidden := maxLine, unicode.IsControl
+	if redact.IsSecretName(field) { // it is never shown
+		limit, isForbidden = maxText, func(rune) bool { return false }
+	} else if multiLineField.MatchString(field) {
+		limit, isForbidden = maxText, func(r rune) bool { return unicode.IsControl(r) && !strings.ContainsRune("\t\r\n", r) }
 	}
-	var document yaml.Node
-	if err := yaml.Unmarshal(data, &document); err != nil {
-		return err
+	if len(value) > limit {
+		return fmt.Errorf("%.40s has %d bytes, and the limit is %d", field, len(value), limit)
 	}
-	if err := checkShape(&document); err != nil {
-		return err
+	if i := strings.IndexFunc(value, isForbidden); i >= 0 {
+		return fmt.Errorf("%.40s has the control character %.1q: use one line of text", field, value[i:])
 	}
-	if node, ok := into.(*yaml.Node); ok {
-		*node = document
-		return nil
-	}
-	return document.Decode(into)
+	return nil
 }
 
 // CheckDocumentSize rejects a YAML or JSON document that may hold too many values, without parsing
@@ -68,39 +78,7 @@ func CheckDocumentSize(data []byte) error {
 	return nil
 }
 
-// checkShape rejects duplicate keys, and documents that exceed the limits once aliases are
-// expanded.
-func checkShape(document *yaml.Node) error {
-	values, size := 0, 0
-	var check func(node *yaml.Node, depth int) error
-	check = func(node *yaml.Node, depth int) error {
-		if node.Kind == yaml.AliasNode {
-			node = node.Alias
-		}
-		values, size = values+1, size+len(node.Value)+len(node.Tag)
-		switch {
-		case depth > maxDepth:
-			return problemAt(node, "values are nested more than %d levels deep, or an alias contains itself", maxDepth)
-		case values > maxValues || size > maxExpanded:
-			return problemAt(node, "aliases expand the document to more than %d values or 2 MiB", maxValues)
-		case node.Kind == yaml.SequenceNode && len(node.Content) > maxItems:
-			return problemAt(node, "a list has more than %d items", maxItems)
-		case node.Kind == yaml.MappingNode:
-			if err := checkKeys(node); err != nil {
-				return err
-			}
-		}
-		for _, child := range node.Content {
-			if err := check(child, depth+1); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	return check(document, 0)
-}
-
-func checkKeys(mapping *yaml.Node) error {
+func checkKeys(mapping *yaml.Node, linesBefore int) error {
 	type name struct {
 		kind  yaml.Kind
 		value string
@@ -109,7 +87,7 @@ func checkKeys(mapping *yaml.Node) error {
 	for i := 0; i < len(mapping.Content); i += 2 {
 		key := mapping.Content[i]
 		if line, repeated := lines[name{key.Kind, key.Value}]; repeated {
-			return problemAt(key, "mapping key %.64q already defined at line %d", key.Value, line)
+			return problemAt(key, "mapping key %.64q already defined at line %d", key.Value, line+linesBefore)
 		}
 		if len(lines) == maxKeys {
 			return problemAt(mapping, "a mapping has more than %d keys", maxKeys)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"math/big"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -13,12 +14,36 @@ import (
 
 const day = 24 * time.Hour
 
+var decimal = regexp.MustCompile(`^[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d\d?\d?)?$`)
+
+// Number parses a finite decimal number. A leading zero does not make it octal.
+func Number(text string) (float64, error) {
+	text = strings.TrimSpace(text)
+	n, err := strconv.ParseFloat(text, 64)
+	if err != nil || !decimal.MatchString(text) {
+		return 0, fmt.Errorf("%.40q is not a decimal number, such as 2 or 0.5", text)
+	}
+	return n, nil
+}
+
+// Integer parses a whole decimal number. It accepts 2.0, as some programs write it in JSON.
+func Integer(text string) (int64, error) {
+	if text = strings.TrimSpace(text); len(text) <= 64 && decimal.MatchString(text) {
+		if n, ok := new(big.Rat).SetString(text); ok && n.IsInt() && n.Num().IsInt64() {
+			return n.Num().Int64(), nil
+		} else if ok && n.IsInt() {
+			return 0, fmt.Errorf("%.40q is too large", text)
+		}
+	}
+	return 0, fmt.Errorf("%.40q is not a whole number in decimal digits", text)
+}
+
 // Duration parses a duration such as 500ms, 30s, 5m, 12h, 7d or 1d12h. A number without a unit is
 // seconds.
 func Duration(text string) (time.Duration, error) {
 	invalid := fmt.Errorf("%q is not a time such as 30s, 5m, 12h or 7d", text)
 	text = strings.TrimSpace(text)
-	if seconds, err := strconv.ParseFloat(text, 64); err == nil {
+	if seconds, err := Number(text); err == nil {
 		return scaleDuration(seconds, time.Second, invalid)
 	}
 	days, rest, ok := strings.Cut(text, "d")
@@ -29,7 +54,7 @@ func Duration(text string) (time.Duration, error) {
 		}
 		return span, nil
 	}
-	count, err := strconv.ParseFloat(days, 64)
+	count, err := Number(days)
 	if err != nil {
 		return 0, invalid
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -101,10 +102,10 @@ func (s Spec) checkDisks(f *Problems) {
 			f.Add("disk %q is listed twice", d.Name)
 		}
 		names[d.Name] = true
-		if d.Path != "" && paths[d.Path] {
+		if d.Path != "" && paths[filepath.Clean(d.Path)] {
 			f.Add("disk %q: another disk already uses path %q", d.Name, d.Path)
 		}
-		paths[d.Path] = true
+		paths[filepath.Clean(d.Path)] = true
 		d.check(f)
 	}
 }

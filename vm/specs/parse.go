@@ -146,50 +146,42 @@ func formatNumber(n float64) string { return strconv.FormatFloat(n, 'g', -1, 64)
 // zeroValueProblems returns a problem for each explicit 0 in a spec, or a partial spec, that would
 // select a default.
 func zeroValueProblems(data []byte) (problems []string) {
-	var document yaml.Node
-	if parse.UnmarshalUntrustedYAML(data, &document) != nil || len(document.Content) != 1 {
+	top, err := parse.OnlyDocument(data)
+	if err != nil {
 		return nil // the decoder reports syntax errors
 	}
-	top := document.Content[0]
 	for section, fields := range nonZeroFields {
 		mapping, prefix := top, ""
 		if section != "" {
-			mapping, prefix = yamlValue(top, section), section+" "
+			mapping, prefix = top.Field(section), section+" "
 		}
 		for name, defaultValue := range fields {
-			if value := yamlValue(mapping, name); isZeroScalar(value) {
+			if value := mapping.Field(name).Root(); isZeroScalar(value) {
 				problems = append(problems, fmt.Sprintf("line %d: %s%s%s: use more than 0; %s is the default",
 					value.Line, prefix, name, flagSuffix(name), defaultValue))
 			}
 		}
 	}
-	if disks := yamlValue(top, "disks"); disks != nil {
-		for _, d := range disks.Content {
-			if value := yamlValue(d, "size"); isZeroScalar(value) {
-				problems = append(problems, fmt.Sprintf("line %d: a disk's size: use more than 0; leave it out to use the size of the image", value.Line))
-			}
+	for _, d := range top.Field("disks").Items() {
+		if value := d.Field("size").Root(); isZeroScalar(value) {
+			problems = append(problems, fmt.Sprintf("line %d: a disk's size: use more than 0; leave it out to use the size of the image", value.Line))
 		}
 	}
 	slices.Sort(problems)
 	return problems
 }
 
-// yamlValue returns the value of key in a YAML mapping, or nil if there is none.
-func yamlValue(mapping *yaml.Node, key string) *yaml.Node {
-	if mapping == nil || mapping.Kind != yaml.MappingNode {
-		return nil
+// EmbeddedSpec returns the spec in the JSON output of `vm show`, or else the document itself.
+func EmbeddedSpec(d parse.Document) (spec parse.Document, isEmbedded bool) {
+	if spec := d.Field("spec"); spec.Root().Kind == yaml.MappingNode && d.Field("uuid").Root().Value != "" {
+		return spec, true
 	}
-	for i := 0; i+1 < len(mapping.Content); i += 2 {
-		if mapping.Content[i].Value == key {
-			return mapping.Content[i+1]
-		}
-	}
-	return nil
+	return d, false
 }
 
 // isZeroScalar reports whether a YAML value is a number, duration or size of zero.
 func isZeroScalar(value *yaml.Node) bool {
-	if value == nil || value.Kind != yaml.ScalarNode {
+	if value.Kind != yaml.ScalarNode {
 		return false
 	}
 	if n, err := strconv.ParseFloat(value.Value, 64); err == nil {

@@ -88,7 +88,7 @@ func TestParseSpecRefuses(t *testing.T) {
 		"unknown recovery":     {"name: a\nrecovery: {befor: [x]}\n", `line 2: unknown field "befor" of recovery`},
 		"bad size":             {"name: a\nmemory: 512MB\n", "line 2: size \"512MB\": unit MB is ambiguous"},
 		"size of a list":       {"name: a\nmemory: [1]\n", "line 2: a size such as 512M is expected"},
-		"wrong type":           {"name: a\ncpus: many\n", "line 2: `many`: a whole number is expected here"},
+		"wrong type":           {"name: a\ncpus: many\n", "line 2: cpus: \"many\" is not a whole number"},
 		"a word for a mapping": {"name: a\nprotection: resume\n", "line 2: `resume`: a mapping (level: resume and so on) is expected here"},
 		"a list for a guest":   {"[1, 2]", "line 1: a guest (name: NAME and so on) is expected here"},
 		"twice":                {"name: a\nname: b\n", "already defined"},

@@ -111,6 +111,7 @@ func (s Spec) usedNewFields() map[string]bool {
 		"max_cpus":       s.MaxCPUs != 0,
 		"max_memory":     s.MaxMemory != 0,
 		"model":          anyNIC(func(n NIC) bool { return n.Model != "" }),
+		"network_config": s.CloudInit != nil && s.CloudInit.NetworkConfig != "",
 		"os":             s.OS != "",
 		"pool":           anyDisk(func(d Disk) bool { return d.Pool+d.ReplicaPool != "" }),
 		"queues":         s.Queues != 0,

@@ -79,7 +79,7 @@ func TestPairOfARelease(t *testing.T) {
 }
 
 // TestQuickStart follows the README on three bare hosts: it pastes what vmctl prints, and edits no file. Package cloud
-// covers the last command, the login.
+// covers the login.
 func TestQuickStart(t *testing.T) {
 	must := func(err error) {
 		if t.Helper(); err != nil {
@@ -110,9 +110,11 @@ func TestQuickStart(t *testing.T) {
 	w, invitation := install(l.Witness, small.Deb)
 	b.run(printedCommand(a.run("vmctl cluster init shop")))
 	a.run(printedCommand(invitation))
+	a.run("vmctl selftest")
 	a.run("vmctl vm create web --memory 32M --disk 16M --nic bridge=br0 --protection resume --start")
 	isProtected := func() bool { return strings.HasPrefix(b.run("vmctl status"), "PROTECTED") }
 	a.waitUntil("the guest is protected", isProtected)
+	a.run("command -v ssh && vmctl ha drill web")
 
 	a.run("systemctl is-enabled vmctl; systemctl restart vmctl")
 	b.run("systemctl is-enabled vmctl; systemctl restart vmctl")

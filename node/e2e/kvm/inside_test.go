@@ -33,6 +33,7 @@ type step struct {
 
 var (
 	detectKVMStep     = step{"the proof of the accelerator", (*pair).checkKVMDetected}
+	selftestStep      = step{"the self-test", (*pair).checkSelftest}
 	fastPathStep      = step{"two CPUs, a screen, vhost-net and swap", (*pair).checkFastPath}
 	readOnlyGuestStep = step{"a guest with a SynIC that only reads", (*pair).checkReadOnlyGuest}
 )
@@ -43,6 +44,7 @@ var (
 var suites = map[string][]step{
 	"bookworm": {
 		detectKVMStep,
+		selftestStep,
 		{"a protected guest", (*pair).startProtectedGuest},
 		{"a power cut with a standby", (*pair).checkFailoverWithStandby},
 		{"the clock after a resume", (*pair).checkClock},
@@ -57,7 +59,7 @@ var suites = map[string][]step{
 		readOnlyGuestStep,
 		{"limits by cgroup v2, and a CPU that comes and goes", (*pair).checkLimits},
 	},
-	"trixie": {detectKVMStep, fastPathStep, readOnlyGuestStep},
+	"trixie": {detectKVMStep, selftestStep, fastPathStep, readOnlyGuestStep},
 }
 
 // selectedSteps returns the steps of the chosen suite that match -kvm.steps. The first KVM step,
@@ -159,6 +161,16 @@ func (p *pair) dumpLogs() {
 	}
 	if p.recorder != nil {
 		fmt.Printf("--- stints %+v\n", p.recorder.GuestRunPeriods())
+	}
+}
+
+func (p *pair) checkSelftest() {
+	report, err := p.A.API().Selftest(p.Context(), func(api.SelftestReport) error { return nil })
+	p.must(err)
+	for _, check := range report.Checks {
+		if p.Logf("%+v", check); check.Grade == api.GradeFailed || check.Grade == api.GradeSkipped {
+			p.Fail()
+		}
 	}
 }
 

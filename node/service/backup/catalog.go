@@ -3,10 +3,13 @@ package backup
 import (
 	"cmp"
 	"errors"
+	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/backupconfig"
 	"vmctl/node/cluster"
 	"vmctl/node/records"
 	"vmctl/store"
@@ -356,4 +359,17 @@ func (c *Catalog) foreignRestoreStatus(vm string) (restored, scheduled bool) {
 	}
 	plans, err := c.scheduledPlans(vm)
 	return true, err == nil && len(plans) > 0
+}
+
+// Locations returns the paths, URLs and servers of the backup targets, as errors quote them.
+func (c *Catalog) Locations() (locations []string) {
+	targets, _ := c.targets() // without them, no backup can have failed on one
+	for _, target := range targets {
+		_, location, _ := strings.Cut(backupconfig.CanonicalURL(target.URL), ":")
+		if server, err := url.Parse(location); err == nil && server.Host != "" {
+			locations = append(locations, server.Host)
+		}
+		locations = append(locations, location)
+	}
+	return locations
 }

@@ -71,6 +71,9 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 			WithHint("Pass --ca-file a file that contains only this server's CA.")
 	}
 	for _, old := range all {
+		if old.Name == p.Name {
+			p.URL = backupconfig.KeepSpelling(old.URL, p.URL)
+		}
 		if old.Name == p.Name && old.URL == p.URL && p.CA == "" { // the user is adding the target again, for example to change credentials, so keep its CA
 			p.CA = old.CA
 		}

@@ -47,11 +47,7 @@ func NewEditor(base service.Base, pools *pool.Manager, hardware *hardware.Servic
 func (e *Editor) AddDisk(ctx context.Context, guestName string, d specs.Disk, skipAdmission bool) (api.VM, error) {
 	return e.editor.Reconfigure(ctx, guestName, operation.AddDisk, skipAdmission, func(g *guest.Guest) (guests.SpecChange, error) {
 		spec := g.Spec()
-		for n := 0; d.Name == ""; n++ {
-			if free := fmt.Sprint("disk", n); diskIndex(spec, free) < 0 {
-				d.Name = free
-			}
-		}
+		d.Name = cmp.Or(d.Name, spec.FreeDiskName(g.State().Record().Pending.Disks()...))
 		if spec.HasHotplug() && (d.Bus == specs.BusVirtio || d.Bus == "" && (spec.OS != specs.OSWindows || g.IsRunning())) {
 			d.Bus, d.Removable = specs.BusVirtio, true
 		}

@@ -15,7 +15,7 @@ func TestChangeKeepsLeaseLevelIfTheStoreFails(t *testing.T) {
 	old := g.Spec()
 	spec := old
 	spec.Protection.Level = specs.ProtectRestart
-	if new(Editor).applySpec(t.Context(), g.Guest, old, spec) == nil {
+	if new(Editor).applySpec(t.Context(), g.Guest, old, spec, nil) == nil {
 		t.Fatal("the change succeeded without a store")
 	}
 	if level := g.LeaseLevel(); level != specs.ProtectNone {

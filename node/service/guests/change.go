@@ -52,29 +52,36 @@ func (e *Editor) Change(ctx context.Context, guestName string, specPatch []byte,
 	unlock := func() {}
 	defer func() { unlock() }()
 	return e.Reconfigure(ctx, guestName, operation.Change, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
-		spec, err := patchedSpec(g, specPatch)
+		spec, err := patchedSpec(g, g.Spec(), specPatch)
 		overrides := err == nil && overridePendingProtection(g.State().Record(), specPatch, &spec)
 		if overrides {
 			err = g.RefuseIf(ctx, "change the protection of", guest.InUse(operation.Placement))
 		}
-		if !slices.Equal(spec.Devices, g.Spec().Devices) {
-			e.devicesMu.Lock()
-			unlock = e.devicesMu.Unlock
-		}
 		if err == nil {
-			spec, err = e.devices.Resolve(spec, g.Spec())
+			spec, err = e.resolveDevices(g, spec, &unlock)
 		}
-		if spec = spec.WithEmptyPortsFilled(g.Spec()); g.IsRunning() {
-			spec = spec.WithPortsOf(g.Spec())
-		}
-		return SpecChange{Spec: spec, setsPendingProtection: overrides}, err
+		return SpecChange{Spec: spec, setsPendingProtection: overrides, patch: specPatch}, err
 	})
 }
 
-func patchedSpec(g *guest.Guest, patch []byte) (specs.Spec, error) {
-	spec, err := specs.PatchSpec(g.Spec(), patch)
+// resolveDevices completes the host devices of a changed spec. If it reserves any, it sets unlock, which the caller calls
+// once the change is stored.
+func (e *Editor) resolveDevices(g *guest.Guest, spec specs.Spec, unlock *func()) (specs.Spec, error) {
+	if !slices.Equal(spec.Devices, g.Spec().Devices) {
+		e.devicesMu.Lock()
+		*unlock = e.devicesMu.Unlock
+	}
+	spec, err := e.devices.Resolve(spec, g.Spec())
+	if spec = spec.WithEmptyPortsFilled(g.Spec()); g.IsRunning() {
+		spec = spec.WithPortsOf(g.Spec())
+	}
+	return spec, err
+}
+
+func patchedSpec(g *guest.Guest, base specs.Spec, patch []byte) (specs.Spec, error) {
+	spec, err := specs.PatchSpec(base, patch)
 	spec.Disks = storage.StoredDisks(spec.Disks, storage.ShownSpec(g).Disks, g.Spec().Disks)
-	return vm.InheritNICSettings(g.Spec(), spec), err
+	return vm.InheritNICSettings(base, spec), err
 }
 
 // Reconfigure changes a guest's spec as planChange describes. planChange is called with the guest's
@@ -123,9 +130,11 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 		}
 		warnings = append(warnings, more...)
 	}
+	pending, replaced := pendingAfter(g.State().Record().Pending, old, spec, requested)
+	warnings = append(warnings, replaced...)
 	op.Plan(func(r *operation.Record) {
 		if r.Disk, r.ChangesCD = requested.Disk, !slices.Equal(old.CDROMs, spec.CDROMs); kind == operation.Change && records.HardwareDiffers(old, spec) {
-			r.Hardware, r.Protection = records.HardwareHash(spec), &spec.Protection
+			r.Hardware, r.Protection, r.Pending = records.HardwareHash(spec), &spec.Protection, pending
 		}
 		if requested.setsPendingProtection {
 			r.Supersedes = operation.Protect
@@ -134,7 +143,7 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 	if err := op.Store(); err != nil {
 		return api.VM{}, err
 	}
-	if change := func() error { return e.applySpec(ctx, g, old, spec) }; requested.WithDiskFileChanges == nil {
+	if change := func() error { return e.applySpec(ctx, g, old, spec, pending) }; requested.WithDiskFileChanges == nil {
 		err = change()
 	} else {
 		var more []string
@@ -167,23 +176,23 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 }
 
 // applySpec applies a new spec to the guest and stores it.
-func (e *Editor) applySpec(ctx context.Context, g *guest.Guest, old, spec specs.Spec) error {
+func (e *Editor) applySpec(ctx context.Context, g *guest.Guest, old, spec specs.Spec, pending *specs.Pending) error {
 	if err := g.InsertCDs(ctx, spec); err != nil {
 		return fmt.Errorf("change the CD of %s on node %s: %w", spec.Name, e.Node, err)
 	}
 	if err := guest.ApplySpec(ctx, g, old, spec); err != nil {
 		return err
 	}
-	if err := storeSpec(ctx, g, spec); err != nil {
+	if err := storeSpec(ctx, g, spec, pending); err != nil {
 		return err
 	}
 	return vm.RemoveUnusedISOs(g.Layout.BootFilesDir(), spec.CDROMs)
 }
 
 // storeSpec stores a changed spec, and thereby commits the change.
-func storeSpec(ctx context.Context, g *guest.Guest, spec specs.Spec) error {
+func storeSpec(ctx context.Context, g *guest.Guest, spec specs.Spec, pending *specs.Pending) error {
 	return service.StoreWithLevel(ctx, g, spec.Protection.Level, func(r *records.Guest) {
-		r.Spec, r.Operations = spec, r.Operations.WithCommitted(operation.Change)
+		r.Spec, r.Pending, r.Operations = spec, pending, r.Operations.WithCommitted(operation.Change)
 		// NeedsNoReplica tells the partner to delete its copy, so clear it when the guest gets protection.
 		r.NeedsNoReplica = r.NeedsNoReplica && spec.Protection.Level == specs.ProtectNone
 	})
@@ -205,9 +214,8 @@ func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, op *guest.O
 	if spec.Template && !old.Template && (g.ShouldRun() || g.IsRunning()) {
 		return spec, nil, api.Errorf(api.Conflict, "make %s a template: it is running", old.Name).WithHint("First stop it with `vmctl vm stop %s`.", old.Name)
 	}
-	if requested.WithDiskFileChanges == nil && !specs.HaveSameKernelAndDisks(old, spec) {
-		return spec, nil, api.Errorf(api.Usage, "change %s: the disks, kernel and initrd of a guest cannot change", old.Name).
-			WithHint("To make a disk larger, use `vmctl vm disk resize %s DISK SIZE`. `vmctl vm disk --help` says how to add and remove one.", old.Name)
+	if err := checkSameKernelAndDisks(old, spec); err != nil && requested.WithDiskFileChanges == nil {
+		return spec, nil, err
 	}
 	if !reflect.DeepEqual(records.WithSettingsOf(spec, old), old) { // the guest's next start would undo the change
 		if err := g.RefuseIf(ctx, "change", guest.RestorePending); err != nil {
@@ -240,6 +248,14 @@ func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, op *guest.O
 	}
 	warnNoKVM()
 	return spec, warnings, nil
+}
+
+func checkSameKernelAndDisks(old, spec specs.Spec) error {
+	if specs.HaveSameKernelAndDisks(old, spec) {
+		return nil
+	}
+	return api.Errorf(api.Usage, "change %s: the disks, kernel and initrd of a guest cannot change", old.Name).
+		WithHint("To make a disk larger, use `vmctl vm disk resize %s DISK SIZE`. `vmctl vm disk --help` says how to add and remove one.", old.Name)
 }
 
 // completeChange applies defaults to a changed spec, and makes the checks that depend only on the specs and the
@@ -289,6 +305,9 @@ type SpecChange struct {
 	WithDiskFileChanges func(op *guest.Operation, complete specs.Spec, change func() error) (warnings []string, err error)
 
 	setsPendingProtection bool
+	patch                 []byte // what the user has asked for, if the change comes from a patch
+	replacesPending       bool   // pending becomes all that is pending
+	pending               *specs.Pending
 }
 
 // checkHardwareChange returns an error if the guest's hardware cannot be changed in its current
@@ -306,7 +325,11 @@ func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, op *gu
 		why = "with --degraded hold a NIC can be added only while it is stopped"
 	}
 	if why != "" {
-		return api.Errorf(api.Conflict, "change %s: %s", old.Name, why).WithHint("First stop it with `vmctl vm stop %s`.", old.Name)
+		otherwise := " Or store the change for its next start with --pending."
+		if len(spec.Disks) < len(old.Disks) || len(spec.NICs) < len(old.NICs) {
+			otherwise = ""
+		}
+		return api.Errorf(api.Conflict, "change %s: %s", old.Name, why).WithHint("First stop it with `vmctl vm stop %s`.%s", old.Name, otherwise)
 	}
 	if runState, err := guest.EffectiveRunState(ctx, m); err != nil || runState != vm.StateRunning {
 		return cmp.Or(err, error(api.Errorf(api.Conflict, "change %s: it is %s, so it cannot respond to a hot-plug request", old.Name, runState).
@@ -318,12 +341,15 @@ func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, op *gu
 // AddNIC attaches a NIC to a guest.
 func (e *Editor) AddNIC(ctx context.Context, guestName string, nic specs.NIC, skipAdmission bool) (api.VM, error) {
 	return e.Reconfigure(ctx, guestName, operation.Change, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
-		spec := g.Spec()
-		if spec.HasHotplug() {
-			nic.Removable = nic.Removable || nic.Bridge+nic.Network != ""
-		}
-		return SpecChange{Spec: specs.EditNICs(spec, -1, e.hardware.WithNewGuestDefaults(specs.Spec{NICs: []specs.NIC{nic}}).NICs...)}, nil
+		return SpecChange{Spec: e.withNIC(g.Spec(), nic)}, nil
 	})
+}
+
+func (e *Editor) withNIC(spec specs.Spec, nic specs.NIC) specs.Spec {
+	if spec.HasHotplug() {
+		nic.Removable = nic.Removable || nic.Bridge+nic.Network != ""
+	}
+	return specs.EditNICs(spec, -1, e.hardware.WithNewGuestDefaults(specs.Spec{NICs: []specs.NIC{nic}}).NICs...)
 }
 
 // RemoveNIC removes a guest's NIC, identified by its MAC address or its position in the spec.

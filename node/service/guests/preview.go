@@ -33,13 +33,16 @@ func (c *Creator) Preview(ctx context.Context, guestName string, patch []byte) (
 		defer op.End()
 	}
 	old := g.Spec()
-	requested, err := patchedSpec(g, patch)
+	requested, err := patchedSpec(g, old, patch)
 	if err != nil {
 		return preview, err
 	}
 	requested = previewPendingProtection(g.State().Record(), patch, requested)
 	host, _ := c.hardware.For(ctx, requested)
 	preview.Current = withActualDiskSizes(ctx, g, old)
+	if pending := g.State().Record().Pending; pending != nil {
+		preview.Next = new(specs.EditDisks(pending.AppliedTo(old), -1, pending.Disks()...))
+	}
 	if preview.Spec, _, err = completeChange(old, requested.WithEmptyPortsFilled(old), c.hardware.WithPartner(host, old.UUID)); err != nil {
 		return preview, err
 	}

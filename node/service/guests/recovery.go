@@ -37,7 +37,7 @@ func recoverChange(ctx context.Context, g *guest.Guest, op operation.Record) (is
 	if !op.Committed && op.Protection != nil && bytes.Equal(op.Hardware, records.HardwareHash(g.Spec())) {
 		spec := g.Spec()
 		spec.Protection, op.Committed = *op.Protection, true
-		if err := storeSpec(ctx, g, spec); err != nil {
+		if err := storeSpec(ctx, g, spec, op.Pending); err != nil {
 			return false, err
 		}
 	}

@@ -74,10 +74,10 @@ const (
 )
 
 // waitForMigratedGuests waits until the named guests run on their new owners. It returns the state of each
-// guest that is not running by then.
-func (d *Drainer) waitForMigratedGuests(ctx context.Context, names []string) map[string]string {
+// guest that is not running by then, and the guests that were booted.
+func (d *Drainer) waitForMigratedGuests(ctx context.Context, names []string) (states map[string]string, rebooted []string) {
 	if len(names) == 0 {
-		return nil
+		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, arrivalTimeout)
 	defer cancel()
@@ -87,7 +87,7 @@ func (d *Drainer) waitForMigratedGuests(ctx context.Context, names []string) map
 			peer.Close()
 		}
 	}()
-	return pollMigratedGuests(ctx, names, func(ctx context.Context, name string) (api.VM, error) {
+	states = pollMigratedGuests(ctx, names, func(ctx context.Context, name string) (api.VM, error) {
 		g, err := d.Guests.Lookup(name)
 		if err != nil {
 			return api.VM{}, err
@@ -96,8 +96,13 @@ func (d *Drainer) waitForMigratedGuests(ctx context.Context, names []string) map
 		if peers[owner] == nil {
 			peers[owner] = peerapi.Client(d.Peers, owner)
 		}
-		return peers[owner].VM(ctx, name)
+		v, err := peers[owner].VM(ctx, name)
+		if v.Booted {
+			rebooted = append(rebooted, name)
+		}
+		return v, err
 	})
+	return states, slices.Compact(rebooted)
 }
 
 // pollMigratedGuests polls each guest until it is running, turns out to be stopped on purpose, or
@@ -168,7 +173,7 @@ func (d *Drainer) maintain(ctx context.Context, enable, withReplicas bool) (api.
 		d.evacuateAll(drainCtx, pending, refusal)
 		d.awaitPostCopy(drainCtx)
 		report.Moved, report.Stay, report.Stopped = classify(results)
-		report.MovedStates = d.waitForMigratedGuests(ctx, report.Moved)
+		report.MovedStates, report.Rebooted = d.waitForMigratedGuests(ctx, report.Moved)
 		if withReplicas {
 			report.Replicas = new(d.awaitReplicas(drainCtx))
 		}

@@ -46,7 +46,7 @@ func (d *Drainer) Shutdown(ctx context.Context) (api.NodeShutdownResult, error) 
 	if err != nil {
 		return report, err
 	}
-	report.MovedStates = d.waitForMigratedGuests(ctx, report.Moved)
+	report.MovedStates, report.Rebooted = d.waitForMigratedGuests(ctx, report.Moved)
 	d.shutdownOnce.Do(func() { close(d.shutdownDone) })
 	return report, nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"vmctl/node/api"
@@ -64,6 +65,12 @@ func (r *Restorer) RestoreSnapshot(ctx context.Context, vmName, snapshotName str
 	defer op.End()
 	if err := g.RefuseIf(ctx, "restore", guest.InTransition); err != nil {
 		return work, err
+	}
+	if keys := specs.ChangedKeys(g.Spec(), restoredSpec(g.Spec(), snap.Spec)); len(specs.Differences(g.Spec(), restoredSpec(g.Spec(), snap.Spec))) > 0 {
+		effect := fmt.Sprintf("restore %s: snapshot %s would undo changes of its settings (%s)", g.Name(), snap.Name, strings.Join(keys, ", "))
+		if err := api.RequireAdmin(ctx, effect); err != nil {
+			return work, err
+		}
 	}
 	if err := r.hardware.CheckHostNetwork("restore "+g.Name(), snap.Spec, options.Force); err != nil {
 		return work, err

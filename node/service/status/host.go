@@ -89,8 +89,8 @@ func (h *Host) Advertise(info *cluster.NodeInfo) {
 	info.Alarm, _ = h.Alarms.MigrationBlockers()
 	// A node with an earlier release lacks some of these features.
 	info.GrowsReplicas, info.HasLedgers, info.ChecksReplicas, info.KeepsWrites = true, true, true, true
-	info.FinalizesMigrations, info.BuffersOutput, info.AnswersProbes = true, true, true
-	info.StoresSnapshots, info.SupportsS3Options, info.ListsGuestsLocally = true, true, true
+	info.FinalizesMigrations, info.BuffersOutput, info.AnswersProbes, info.KeepsPendingChanges = true, true, true, true
+	info.StoresSnapshots, info.SupportsS3Options, info.ListsGuestsLocally, info.TakesOverInDrills = true, true, true, true
 	if console := h.console.Status(); console != nil {
 		info.Console = &cluster.ConsoleInfo{URL: console.URL, Expires: console.CertificateExpires.Time, KeyPin: console.KeyPin}
 	}

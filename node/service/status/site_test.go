@@ -1,6 +1,7 @@
 package status
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -18,7 +19,7 @@ func TestSummaryOfViews(t *testing.T) {
 		"+1 of 1 protected guests will fail over":    func(*api.Cluster, *api.VM) {},
 		"+1 of 1 protected guests will":              func(_ *api.Cluster, v *api.VM) { v.Protection.Level, v.Replica.Trial = "restart", nil },
 		"+1 of 1 protected guests":                   func(_ *api.Cluster, v *api.VM) { v.Redundancy = nil },
-		"+Until b is upgraded, its replicas":         func(_ *api.Cluster, v *api.VM) { v.Replica.IgnoresFlushes = true },
+		"+until b is upgraded, its replicas":         func(_ *api.Cluster, v *api.VM) { v.Replica.IgnoresFlushes = true },
 		"+1 stopped guest can be started":            func(_ *api.Cluster, v *api.VM) { stop(v) },
 		"+no protection until a is upgraded":         func(_ *api.Cluster, v *api.VM) { stop(v); v.Redundancy = nil },
 		"web is stopped, and has no current replica": func(_ *api.Cluster, v *api.VM) { outdate(v); stop(v) },
@@ -81,7 +82,7 @@ func TestSummaryOfViews(t *testing.T) {
 		site := siteOf(cluster)
 		site.Guests = []forecast.Guest{guestFacts(cluster, v, specs.Spec{Memory: specs.GiB, Disks: make([]specs.Disk, 1)}, "b")}
 		text, isProtected := strings.CutPrefix(want, "+")
-		if verdict := site.Judge(); verdict.Protected != isProtected || !strings.Contains(verdict.Summary, text) {
+		if verdict := site.Judge(); verdict.Protected != isProtected || !strings.Contains(fmt.Sprint(verdict.Summary, verdict.Risks), text) {
 			t.Errorf("%t, %q; want %q", verdict.Protected, verdict.Summary, want)
 		}
 	}

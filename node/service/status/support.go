@@ -3,6 +3,7 @@ package status
 import (
 	"context"
 	"runtime/pprof"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,7 +15,9 @@ import (
 	"vmctl/node/service/devices"
 	"vmctl/node/service/storage"
 	"vmctl/node/support"
+	"vmctl/vm/network"
 	"vmctl/vm/redact"
+	"vmctl/vm/specs"
 )
 
 // Config is the agent's configuration. All of it can be marshalled as YAML.
@@ -30,13 +33,14 @@ type Support struct {
 	storage       *storage.Service
 	status        *Service
 	backupTargets func(context.Context) ([]api.BackupTarget, error)
+	selftests     api.Selftester
 }
 
 // NewSupport returns a Support.
 func NewSupport(base service.Base, config Config, devices *devices.Service, storage *storage.Service, status *Service,
-	backupTargets func(context.Context) ([]api.BackupTarget, error),
+	backupTargets func(context.Context) ([]api.BackupTarget, error), selftests api.Selftester,
 ) *Support {
-	return &Support{Base: base, config: config, devices: devices, storage: storage, status: status, backupTargets: backupTargets}
+	return &Support{Base: base, config: config, devices: devices, storage: storage, status: status, backupTargets: backupTargets, selftests: selftests}
 }
 
 const (
@@ -50,6 +54,13 @@ func (s *Support) ExamineHost(ctx context.Context) (findings []api.Finding) {
 		findings = append(findings, api.Finding{Grade: string(f.Grade), Subject: f.Subject, Found: f.Found, Advice: f.Advice})
 	}
 	return findings
+}
+
+// Bridges implements api.BridgeLister.
+func (s *Support) Bridges() ([]string, error) {
+	names, err := network.Bridges()
+	slices.Sort(names)
+	return slices.DeleteFunc(append([]string{}, names...), func(name string) bool { return strings.HasPrefix(name, specs.PrivateBridgePrefix) }), err
 }
 
 // SupportReport implements api.SupportReporter.
@@ -75,6 +86,7 @@ func (s *Support) SupportReport(ctx context.Context) api.SupportReport {
 		secrets = append(secrets, spec.Append)
 	}
 	add("doctor")(s.ExamineHost(ctx), nil)
+	add("selftest")(s.selftests.LastSelftest(ctx))
 	add("backup-targets")(s.backupTargets(ctx))
 	var stacks strings.Builder
 	_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // a strings.Builder does not fail

@@ -120,6 +120,7 @@ func viewInstantRestore(now state.State) *api.InstantRestoreProgress {
 // View describes a guest as this node sees it.
 func (s *Viewer) View(ctx context.Context, g *guest.Guest) api.VM {
 	v := s.viewBrief(ctx, g, queryState)
+	s.storage.MeasureDisks(ctx, g.Spec(), v.Disks)
 	if now := g.State(); v.PID != 0 && now.IsRunning() {
 		v.Addresses = guestAddresses(g.Spec(), now.Machine().Addresses.NICs())
 	}
@@ -143,6 +144,7 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown,
 		},
 		Kept: s.diverged.Describe(g), Promote: s.promotionAdvice(ctx, g), Filling: viewInstantRestore(now), Backup: s.backupStatus(g.ID),
+		Pending: now.Record().Pending.Describe(spec),
 	}
 	if pending, isPending := now.Record().PendingProtection(); isPending {
 		v.Protection.Pending = pending.Protection.Level

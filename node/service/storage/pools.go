@@ -33,6 +33,8 @@ type Service struct {
 	Space *SpaceTracker
 
 	moveMu sync.Mutex // allows one move of a pool at a time
+
+	volumeUse sync.Map // bytes by path
 }
 
 // New returns a Service.

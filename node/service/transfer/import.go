@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 
 	"vmctl/node/api"
@@ -45,7 +46,7 @@ func (im *Importer) ImportGuest(ctx context.Context, o api.ImportOptions, progre
 	if err := checkAbsolutePath(o.Path); err != nil {
 		return work, err
 	}
-	if isDirectory(o.Path) {
+	if info, err := os.Stat(o.Path); err == nil && !info.Mode().IsRegular() {
 		return im.importV2V(ctx, o, progress)
 	}
 	file, err := repository.OpenArchive(o.Path)

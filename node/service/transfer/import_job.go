@@ -217,6 +217,9 @@ func (c *importJob) inspectDisks(ctx context.Context) error {
 // noteFiles adds a note to the import report for each further file that a disk is read from, such
 // as a backing file.
 func (c *importJob) noteFiles(name string, source disk.SourceImage) {
+	if source.IsDevice() {
+		c.note("%s is read from the block device %s", name, source.Path)
+	}
 	for _, path := range source.Files()[1:] {
 		if path != c.options.Path && filepath.Dir(path) != c.spool {
 			c.note("%s is also read from %q", name, path)
@@ -228,6 +231,7 @@ func (c *importJob) noteFiles(name string, source disk.SourceImage) {
 func (c *importJob) spec() specs.Spec {
 	f := c.work.Foreign
 	s := specs.Spec{Name: c.work.VM, CPUs: f.CPUs, Memory: specs.Size(f.Memory), Display: specs.DisplayVNC, Firmware: f.Firmware}
+	s.Template = c.guest.IsTemplate && !c.options.Start
 	if c.guest.IsWindows() { // add no TPM and no Secure Boot: a new TPM could not unseal the old TPM's secrets
 		s.OS, s.SecureBoot, s.TPM = specs.OSWindows, new(false), new(false)
 	}
@@ -294,6 +298,11 @@ func (c *importJob) noteChanges() {
 			}
 			c.note("%s was on %.60s, and is %s disk %d here (%s in Linux)", d.Name, slot, d.Bus, position[d.Bus], linuxName(d.Bus, position[d.Bus]))
 		}
+	}
+	if spec.Template {
+		c.note("it is a template, from which `vmctl vm clone` creates guests")
+	} else if c.guest.IsTemplate {
+		c.note("it was a template, and becomes an ordinary guest because of --start")
 	}
 	if len(spec.Boot) > 0 {
 		c.note("it boots from %s", spec.Boot[0])

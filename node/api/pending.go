@@ -1,0 +1,64 @@
+package api
+
+import (
+	"context"
+	"net/http"
+
+	"vmctl/vm/specs"
+)
+
+// PendingChangeManager stores the changes that a running guest cannot take, for its next start. What the guest
+// can take is changed at once.
+type PendingChangeManager interface {
+	ChangeOrDefer(ctx context.Context, guestName string, specPatch []byte, force bool) (VM, error)
+	AddDiskOrDefer(ctx context.Context, guestName string, d specs.Disk, force bool) (VM, error)
+	AddNICOrDefer(ctx context.Context, guestName string, n specs.NIC, force bool) (VM, error)
+	DiscardPending(ctx context.Context, guestName string) (VM, error)
+}
+
+func (b *Backend) changeOrDefer(r request) (VM, error) {
+	body, err := readBody(r.Request)
+	if err != nil {
+		return VM{}, err
+	}
+	return b.Pending.ChangeOrDefer(r.Context(), r.guest(), body, r.flag("force"))
+}
+
+func (b *Backend) addDiskOrDefer(r request) (VM, error) {
+	spec, err := readSpecItem(r.Request, "disks")
+	if err != nil {
+		return VM{}, err
+	}
+	return b.Pending.AddDiskOrDefer(r.Context(), r.guest(), spec.Disks[0], r.flag("force"))
+}
+
+func (b *Backend) addNICOrDefer(r request) (VM, error) {
+	spec, err := readSpecItem(r.Request, "nics")
+	if err != nil {
+		return VM{}, err
+	}
+	return b.Pending.AddNICOrDefer(r.Context(), r.guest(), spec.NICs[0], r.flag("force"))
+}
+
+func (b *Backend) discardPending(r request) (VM, error) {
+	return b.Pending.DiscardPending(r.Context(), r.guest())
+}
+
+// ChangeOrDefer is like Change, and stores for the next start what the running guest cannot take.
+func (c *Client) ChangeOrDefer(ctx context.Context, guestName string, specPatch []byte) (VM, error) {
+	path, err := resourcePath("vms", guestName, "/pending"+c.query(nil))
+	if err != nil {
+		return VM{}, err
+	}
+	return c.sendSpec(ctx, http.MethodPatch, path, specPatch, nil)
+}
+
+// AddOrDefer is like Add, and stores for the next start a device that cannot be hot-plugged.
+func (c DeviceClient) AddOrDefer(ctx context.Context, guestName, disksOrNICs string, deviceSpec map[string]any) (VM, error) {
+	return c.Add(ctx, guestName, "pending/"+disksOrNICs, deviceSpec)
+}
+
+// DiscardPending forgets a guest's pending changes.
+func (c *Client) DiscardPending(ctx context.Context, guestName string) (out VM, err error) {
+	return out, c.callVM(ctx, http.MethodDelete, "vms", guestName, "/pending", nil, &out)
+}

@@ -1,0 +1,60 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/vm/wait"
+)
+
+// lastCheckpointTimeout limits the pause of a guest whose partner does not confirm the checkpoint before a drill.
+const lastCheckpointTimeout = 10 * time.Second
+
+// WhilePausedAtCheckpoint pauses a running guest, waits until its partner has a checkpoint of that state, and calls cutOff.
+// The partner resumes that checkpoint as running. If the guest is still here afterwards, or this agent dies, it continues here.
+// The caller must hold the step lock.
+func (a *Manager) WhilePausedAtCheckpoint(ctx context.Context, g *Guest, m *state.Machine, cutOff func() error) (err error) {
+	if err := g.UpdateRecord(func(r *records.Guest) { r.Paused = new(false) }); err != nil {
+		return err
+	}
+	if err := g.host.Peers.SyncWith(ctx, g.Primary.ReplicaNode()); err != nil {
+		return err
+	}
+	if err := g.setSwitchoverEpoch(m.Epoch); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, a.continueAfterDrill(context.WithoutCancel(ctx), g, m)) }()
+	if err := m.Pause(ctx); err != nil {
+		return err
+	}
+	for paused := time.Now(); ; {
+		if p := g.State().Protector(); p != nil && p.LastCheckpoint().Time.After(paused) {
+			return cutOff()
+		}
+		if time.Since(paused) > lastCheckpointTimeout || !wait.Sleep(ctx, 5*time.Millisecond) {
+			return cmp.Or(ctx.Err(), errors.New("its partner has not confirmed a last checkpoint"))
+		}
+	}
+}
+
+// continueAfterDrill unpauses the guest as soon as it has its lease again, unless it leaves or stops first.
+func (a *Manager) continueAfterDrill(ctx context.Context, g *Guest, m *state.Machine) error {
+	g.UnlockStep() // the wait lasts as long as the node is cut off, and a user must be able to stop the guest
+	defer g.LockStep()
+	for ; g.IsOwner() && !a.IsAgentStopping(); wait.Sleep(ctx, 20*time.Millisecond) {
+		if now := g.State(); now.Machine() != m || g.IsPausedByUser() {
+			return g.setSwitchoverEpoch(0)
+		} else if now.HasLease() {
+			attempt, cancel := context.WithTimeout(ctx, queryTimeout)
+			err := m.Unpause(attempt)
+			if cancel(); err == nil {
+				return g.setSwitchoverEpoch(0)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,192 @@
+package guests
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/operation"
+	"vmctl/node/records"
+	"vmctl/vm"
+	"vmctl/vm/specs"
+)
+
+// PendingChanges stores the changes that a running guest cannot take, and makes them when a user starts it. A failover or a
+// restart after a crash keeps the hardware that is known to work, because nobody may be there to watch.
+type PendingChanges struct {
+	Editor  *Editor
+	Creator *Creator
+	Power   *Power
+	AddDisk func(ctx context.Context, guestName string, d specs.Disk, force bool) (api.VM, error)
+}
+
+// ChangeOrDefer applies a patch to the spec that the guest is to have after its next start.
+func (p PendingChanges) ChangeOrDefer(ctx context.Context, guestName string, specPatch []byte, force bool) (api.VM, error) {
+	if g, err := p.Editor.OwnedGuest(guestName); err == nil && g.State().Record().Pending == nil {
+		if preview, err := p.Creator.Preview(ctx, guestName, specPatch); err == nil && preview.NeedsRestart == "" {
+			return p.Editor.Change(ctx, guestName, specPatch, force)
+		}
+	}
+	return p.store(ctx, guestName, force, func(g *guest.Guest, next *specs.Spec, _ *[]specs.Disk) (err error) {
+		*next, err = patchedSpec(g, *next, specPatch)
+		return err
+	})
+}
+
+// AddNICOrDefer adds a NIC now if it can be hot-plugged, and otherwise at the next start.
+func (p PendingChanges) AddNICOrDefer(ctx context.Context, guestName string, nic specs.NIC, force bool) (api.VM, error) {
+	return p.store(ctx, guestName, force, func(_ *guest.Guest, next *specs.Spec, _ *[]specs.Disk) error {
+		*next = p.Editor.withNIC(*next, nic)
+		return nil
+	})
+}
+
+// AddDiskOrDefer adds a disk now if it can be hot-plugged, and otherwise at the next start.
+func (p PendingChanges) AddDiskOrDefer(ctx context.Context, guestName string, d specs.Disk, force bool) (api.VM, error) {
+	if g, err := p.Editor.OwnedGuest(guestName); err != nil || !isActive(g) || g.Spec().HasHotplug() && d.Bus != specs.BusSATA {
+		return p.AddDisk(ctx, guestName, d, force)
+	}
+	return p.store(ctx, guestName, force, func(_ *guest.Guest, next *specs.Spec, disks *[]specs.Disk) error {
+		d.Name = cmp.Or(d.Name, next.FreeDiskName(*disks...))
+		*disks = append(slices.DeleteFunc(slices.Clone(*disks), func(other specs.Disk) bool { return other.Name == d.Name }), d)
+		host := p.Editor.hardware.Host
+		return vm.Validate(specs.Spec{Name: next.Name, Memory: next.Memory, Disks: []specs.Disk{d}}.WithDefaults(host), host) // checks its files
+	})
+}
+
+// DiscardPending forgets a guest's pending changes.
+func (p PendingChanges) DiscardPending(ctx context.Context, guestName string) (api.VM, error) {
+	return p.Editor.Reconfigure(ctx, guestName, operation.Change, false, func(g *guest.Guest) (SpecChange, error) {
+		return SpecChange{Spec: g.Spec(), replacesPending: true}, nil
+	})
+}
+
+func isActive(g *guest.Guest) bool { return g.IsRunning() || g.ShouldRun() }
+
+// store has edit change the guest's next spec and its new disks. It applies what the guest can take now, and stores the rest
+// in the same write.
+func (p PendingChanges) store(ctx context.Context, guestName string, force bool,
+	edit func(g *guest.Guest, next *specs.Spec, newDisks *[]specs.Disk) error,
+) (api.VM, error) {
+	e, unlock := p.Editor, func() {}
+	defer func() { unlock() }()
+	return e.Reconfigure(ctx, guestName, operation.Change, force, func(g *guest.Guest) (change SpecChange, err error) {
+		old, pending := g.Spec(), g.State().Record().Pending
+		next, disks := pending.AppliedTo(old), pending.Disks()
+		if err := edit(g, &next, &disks); err != nil {
+			return change, err
+		}
+		if next, err = e.resolveDevices(g, next, &unlock); err != nil {
+			return change, err
+		}
+		if !isActive(g) {
+			return SpecChange{Spec: next, replacesPending: true, pending: specs.NewPending(next, next, disks)}, nil
+		}
+		host, _ := e.hardware.For(ctx, next)
+		host = e.hardware.WithPartner(host, g.ID)
+		if next, _, err = completeChange(old, next, host); err != nil {
+			return change, err
+		}
+		live := livePart(old, next, host)
+		if change = (SpecChange{Spec: live, replacesPending: true, pending: specs.NewPending(live, next, disks)}); change.pending == nil {
+			return change, nil
+		}
+		if _, _, err := completeChange(old, specs.EditDisks(next, -1, disks...), host); err != nil {
+			return change, err
+		}
+		return change, p.checkNext(old, next, force)
+	})
+}
+
+// livePart returns old with those keys of next that a running guest can take.
+func livePart(old, next specs.Spec, host vm.Host) specs.Spec {
+	for live, hasGrown := old, true; ; hasGrown = false { // a key may be valid only together with a later one
+		for _, key := range specs.ChangedKeys(live, next) {
+			candidate := live.WithKeysOf(next, key)
+			complete, _, err := completeChange(old, candidate, host)
+			if err == nil && (!records.HardwareDiffers(old, complete) || vm.WhyChangeNeedsRestart(old, complete) == "") {
+				live, hasGrown = candidate, true
+			}
+		}
+		if !hasGrown {
+			return live
+		}
+	}
+}
+
+// checkNext refuses now what would be refused at the next start.
+func (p PendingChanges) checkNext(old, next specs.Spec, force bool) error {
+	e := p.Editor
+	for _, node := range e.Peers.Names() {
+		if info, isKnown := e.Peers.KnownInfo(node); isKnown && !info.KeepsPendingChanges {
+			return api.Errorf(api.Conflict, "store changes of %s: the release of node %s would forget them", old.Name, node).
+				WithHint("Upgrade vmctl there, or make the change while the guest is stopped.")
+		}
+	}
+	_, macs := e.capacity.Input().CheckMACs("change", next, &old, force)
+	if err := cmp.Or(checkSameKernelAndDisks(old, next), macs, e.topology.CheckClusterConstraints("change", next, &old)); err != nil {
+		return err
+	}
+	return p.checkStart(next, force)
+}
+
+func (p PendingChanges) checkStart(next specs.Spec, force bool) error {
+	if err := p.Creator.checkBridges(next); err != nil || force {
+		return err
+	}
+	return p.Creator.checkCouldStart(next)
+}
+
+// Act is like Power.Act, and makes the pending changes before a start. A change that fails stays pending, and does not keep the guest down.
+func (p PendingChanges) Act(ctx context.Context, guestName string, verb api.LifecycleOperation, options api.LifecycleOptions) (api.VM, error) {
+	var warnings []string
+	if g, err := p.Editor.OwnedGuest(guestName); err == nil && verb == api.Start && !isActive(g) && g.State().Record().Pending != nil {
+		if warnings, err = p.apply(ctx, g, options.Force); err != nil {
+			text := "changes of " + g.Name() + " stay pending, because they are not possible now"
+			p.Editor.Journal.Record(events.Warning, "changes-still-pending", g.Name(), text)
+			warnings = append(warnings, text+": "+api.AsError(err).Message)
+		}
+	}
+	v, err := p.Power.Act(ctx, guestName, verb, options)
+	v.Warnings = append(warnings, v.Warnings...)
+	return v, err
+}
+
+// apply makes the pending changes of a stopped guest. Each step removes its part from them in the write that commits it.
+func (p PendingChanges) apply(ctx context.Context, g *guest.Guest, force bool) (warnings []string, _ error) {
+	v, err := p.store(ctx, g.ID, force, func(_ *guest.Guest, next *specs.Spec, _ *[]specs.Disk) error {
+		if missing := p.Editor.hardware.MissingDevices(*next); missing != "" {
+			return errors.New(missing)
+		}
+		return p.checkStart(*next, force)
+	})
+	for _, d := range g.State().Record().Pending.Disks() {
+		if err == nil {
+			warnings = append(warnings, v.Warnings...)
+			v, err = p.AddDisk(ctx, g.ID, d, force)
+		}
+	}
+	return append(warnings, v.Warnings...), err
+}
+
+// pendingAfter returns what remains pending after a change, and warns of what that change replaces.
+func pendingAfter(pending *specs.Pending, old, spec specs.Spec, change SpecChange) (_ *specs.Pending, warnings []string) {
+	if change.replacesPending || pending == nil {
+		return change.pending, nil
+	}
+	next := pending.AppliedTo(old)
+	var overridden []string
+	if patched, err := specs.PatchSpec(next, change.patch); err == nil { // the patch may ask for a value that the guest still has
+		overridden = slices.DeleteFunc(specs.ChangedKeys(next, patched), func(key string) bool { return !slices.Contains(pending.Keys, key) })
+	}
+	rest, dropped := specs.NewPending(old, next.WithKeysOf(old, overridden...), pending.Disks()).After(old, spec)
+	for _, key := range append(overridden, dropped...) {
+		warnings = append(warnings, fmt.Sprintf("this replaces the pending change of %s; with --pending, changes add up", key))
+	}
+	return rest, warnings
+}

@@ -1,0 +1,67 @@
+package guests_test
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/node/service/agenttest"
+	"vmctl/node/service/guests"
+	"vmctl/vm/specs"
+)
+
+func TestPendingChanges(t *testing.T) {
+	defers := func(patch string) func(*agenttest.Agent, guests.PendingChanges) error {
+		return func(n *agenttest.Agent, p guests.PendingChanges) error {
+			return errorOf(p.ChangeOrDefer(n.T.Context(), "web", []byte(patch), false))
+		}
+	}
+	sets := func(patch string) func(*agenttest.Agent, guests.PendingChanges) error {
+		return func(n *agenttest.Agent, _ guests.PendingChanges) error { return n.Set("web", patch, false) }
+	}
+	for name, test := range map[string]struct {
+		meanwhile func(*agenttest.Agent, guests.PendingChanges) error
+		want      string // its CPUs, its memory and the number of pending changes after a start
+	}{
+		"another setting changes": {sets("labels: {a: b}"), "2 96MiB 0"},
+		"changes add up":          {defers("memory: 80M"), "2 80MiB 0"},
+		"one is taken back":       {defers("cpus: 1"), "1 96MiB 0"},
+		"a direct change wins":    {sets("cpus: 1"), "1 96MiB 0"},
+		"they are discarded": {func(n *agenttest.Agent, p guests.PendingChanges) error {
+			return errorOf(p.DiscardPending(n.T.Context(), "web"))
+		}, "1 64MiB 0"},
+		"an impossible change is refused": {func(n *agenttest.Agent, p guests.PendingChanges) error {
+			for _, patch := range []string{"memory: 900T", "firmware: uefi", "kernel: /boot/vmlinuz", "name: other"} {
+				if defers(patch)(n, p) == nil {
+					return errors.New(patch + " was accepted")
+				}
+			}
+			return nil
+		}, "2 96MiB 0"},
+		"a change has become impossible": {func(n *agenttest.Agent, _ guests.PendingChanges) error {
+			return n.Guests.Get(n.Show("web").UUID).UpdateRecord(func(r *records.Guest) {
+				r.Pending = &specs.Pending{Keys: []string{"memory"}, Values: specs.Spec{Memory: specs.TiB}}
+			})
+		}, "1 64MiB 1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+				p, spec := guests.PendingChanges{Editor: n.Editor, Creator: n.Creator, Power: n.Power}, agenttest.Spec("web", specs.ProtectNone)
+				spec.CPUs, spec.Memory = 1, 64*specs.MiB
+				n.MustRun(spec)
+				n.Must(defers("{cpus: 2, memory: 96M, description: front}")(n, p))
+				if v := n.Show("web"); fmt.Sprint(v.Pending) != "[{cpus 1 2} {memory 64MiB 96MiB}]" || v.CPUs != 1 || v.Description != "front" {
+					t.Fatalf("the running guest is %+v", v)
+				}
+				n.Must(test.meanwhile(n, p))
+				n.Must(n.Do("web", api.Stop))
+				v, err := p.Act(t.Context(), "web", api.Start, api.LifecycleOptions{})
+				if got := fmt.Sprintf("%d %s %d", v.CPUs, v.Memory, len(v.Pending)); err != nil || got != test.want || !v.Run {
+					t.Errorf("got %s (%v, %q), want %s", got, err, v.Warnings, test.want)
+				}
+			})
+		})
+	}
+}

@@ -1,0 +1,80 @@
+package convert
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"vmctl/vm/disk"
+)
+
+func TestNamesKeepTheirLetters(t *testing.T) {
+	for name, want := range map[string]string{
+		"Crêperie Noël": "creperie-noel", "Cre\u0302perie Noe\u0308l": "creperie-noel", "Bu\u0308ro": "buero", "Łódź Tromsø": "lodz-tromso", "İzmir": "izmir",
+	} {
+		if got := SanitizeGuestName(name); got != want {
+			t.Errorf("%s is named %s, want %s", name, got, want)
+		}
+	}
+}
+
+func TestUnreadableNumbersAreRefused(t *testing.T) {
+	for _, c := range [][3]string{
+		{"1.conf", "memory: 4G", "memory"}, {"1.conf", "cores: 1.5", "cores"}, {"1.conf", "cores: 1\nnet0: virtio,tag=1O", "net0 tag"},
+		{"a.vmx", "config.version = 8\nmemsize = 4,096", "memsize"}, {"a.xml", "<domain type='kvm'><name>a</name><vcpu>two</vcpu></domain>", "vcpu"},
+	} {
+		if _, err := ParseVMDescription(c[0], []byte(c[1])); !strings.Contains(fmt.Sprint(err), c[2]+": ") {
+			t.Errorf("%q: got %v", c[1], err)
+		}
+	}
+}
+
+func TestProxmoxTemplateOnTwoStorages(t *testing.T) {
+	g, err := ParseVMDescription("1.conf", []byte("cores: 1\ntemplate: 1\nballoon: 512\ntags: a\nscsi0: ssd:base-1-disk-0\nscsi1: hdd:base-1-disk-0"))
+	if err != nil || !g.IsTemplate || g.Disks[0].File == g.Disks[1].File || fmt.Sprint(g.OmittedFeatures) != "[the setting balloon its tags]" {
+		t.Errorf("got %+v, %v", g, err)
+	}
+}
+
+func TestProxmoxVolumeOnABlockDevice(t *testing.T) {
+	check := func(errs ...error) {
+		if t.Helper(); errors.Join(errs...) != nil {
+			t.Fatal(errs)
+		}
+	}
+	own, volumes := t.TempDir(), t.TempDir()
+	content := append([]byte("QFI\xfb"), bytes.Repeat([]byte("data"), 1<<18-1)...) // a guest can write any header
+	check(os.WriteFile(own+"/backing", content, 0o600), os.WriteFile(own+"/1.conf", []byte("cores: 1"), 0o600), os.WriteFile(own+"/copy", make([]byte, 1<<20), 0o600))
+	out, err := exec.Command("losetup", "--find", "--show", own+"/backing").Output()
+	check(err)
+	device := strings.TrimSpace(string(out))
+	t.Cleanup(func() { check(exec.Command("losetup", "--detach", device).Run()) })
+	check(os.Symlink(device, volumes+"/vm-1-disk-0"), os.Symlink(device, volumes+"/root"), os.Symlink(device, own+"/vm-1-disk-0"))
+	resolve := func(path, diskDir, name string) (disk.SourceImage, error) {
+		source, err := OpenImportSource(t.Context(), path, diskDir)
+		check(err)
+		return source.ResolveDisk(Disk{File: cmp.Or(name, source.StandaloneDiskName())})
+	}
+	for diskDir, name := range map[string]string{"": "vm-1-disk-0", own: "vm-1-disk-0", volumes: "root"} {
+		if _, err := resolve(own+"/1.conf", diskDir, name); err == nil {
+			t.Errorf("a description reaches the device %s in %q", name, diskDir)
+		}
+	}
+	_, direct := resolve(device, "", "")
+	image, err := resolve(own+"/1.conf", volumes, "base-9-disk-0/vm-1-disk-0")
+	check(direct, err)
+	converter := disk.UntrustedImageConverter{Path: "qemu-img"}
+	_, err = converter.CheckAndMeasure(t.Context(), image)
+	check(err, converter.CopyToRaw(t.Context(), image, own+"/copy", func(float64) {}), image.CheckUnchanged())
+	if copied, _ := os.ReadFile(own + "/copy"); !bytes.Equal(copied, content) {
+		t.Error("the copy differs")
+	}
+	if check(os.WriteFile(device, make([]byte, 4096), 0)); image.CheckUnchanged() == nil {
+		t.Error("a write during the import goes unnoticed")
+	}
+}

@@ -1,0 +1,123 @@
+package specs
+
+import (
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Pending holds the changes that wait for a guest's next start. A nil *Pending has none.
+type Pending struct {
+	Keys     []string `msgpack:"keys,omitempty"`      // the top-level keys of the spec that change
+	Values   Spec     `msgpack:"values"`              // their new values
+	NewDisks []Disk   `msgpack:"new_disks,omitempty"` // each has a name
+}
+
+// NewPending returns the changes that lead from current to next, or nil if there are none.
+func NewPending(current, next Spec, newDisks []Disk) *Pending {
+	keys := ChangedKeys(current, next)
+	if len(keys)+len(newDisks) == 0 {
+		return nil
+	}
+	return &Pending{keys, Spec{}.WithKeysOf(next, keys...), newDisks}
+}
+
+// AppliedTo returns s with the changes, except for the new disks.
+func (p *Pending) AppliedTo(s Spec) Spec {
+	if p == nil {
+		return s
+	}
+	disks := slices.Clone(s.Disks) // they may have been added, enlarged or removed meanwhile
+	for _, wanted := range p.Values.Disks {
+		if i := slices.IndexFunc(disks, func(d Disk) bool { return d.Name == wanted.Name }); i >= 0 {
+			disks[i].Bus, disks[i].Removable = wanted.Bus, wanted.Removable
+		}
+	}
+	s = s.WithKeysOf(p.Values, p.Keys...)
+	s.Disks = disks
+	return s
+}
+
+// Disks returns the disks that are to be added.
+func (p *Pending) Disks() []Disk {
+	if p == nil {
+		return nil
+	}
+	return p.NewDisks
+}
+
+// After returns what is still pending once the spec has changed directly. That change is the later wish, so it
+// replaces the pending value of each key that it touches. dropped lists those keys and disks.
+func (p *Pending) After(before, after Spec) (rest *Pending, dropped []string) {
+	if p == nil {
+		return nil, nil
+	}
+	next, touched := p.AppliedTo(after), ChangedKeys(before, after)
+	for _, key := range ChangedKeys(after, next) {
+		if slices.Contains(touched, key) && key != "disks" {
+			dropped = append(dropped, key)
+		}
+	}
+	next = next.WithKeysOf(after, dropped...)
+	disks := slices.DeleteFunc(slices.Clone(p.NewDisks), func(d Disk) bool { return after.HasDisk(d.Name) })
+	return NewPending(after, next, disks), dropped
+}
+
+// Describe lists the changes to current.
+func (p *Pending) Describe(current Spec) []Difference {
+	if p == nil {
+		return nil
+	}
+	next := p.AppliedTo(current)
+	next.Disks = append(next.Disks, p.NewDisks...)
+	list := Differences(current, next)
+	for i, d := range list {
+		if strings.HasPrefix(d.Field, "cloud_init.") { // every role sees the list
+			list[i].From, list[i].To = HiddenValue, HiddenValue
+		}
+	}
+	return list
+}
+
+// HasDisk reports whether the guest has a disk of that name.
+func (s Spec) HasDisk(name string) bool {
+	return slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.Name == name })
+}
+
+// FreeDiskName returns the first of disk0, disk1 and so on that neither the guest nor one of others has.
+func (s Spec) FreeDiskName(others ...Disk) string {
+	s.Disks = slices.Concat(s.Disks, others)
+	for n := 0; ; n++ {
+		if name := "disk" + strconv.Itoa(n); !s.HasDisk(name) {
+			return name
+		}
+	}
+}
+
+// ChangedKeys returns the top-level keys in which two specs differ.
+func ChangedKeys(a, b Spec) (keys []string) {
+	for field, value := range reflect.ValueOf(a).Fields() {
+		other := reflect.ValueOf(b).FieldByIndex(field.Index)
+		bothEmpty := value.Kind() == reflect.Slice && value.Len()+other.Len() == 0
+		if !bothEmpty && !reflect.DeepEqual(value.Interface(), other.Interface()) {
+			keys = append(keys, keyOf(field))
+		}
+	}
+	return keys
+}
+
+// WithKeysOf returns s with other's values of some top-level keys.
+func (s Spec) WithKeysOf(other Spec, keys ...string) Spec {
+	for field, value := range reflect.ValueOf(&s).Elem().Fields() {
+		if slices.Contains(keys, keyOf(field)) {
+			value.Set(reflect.ValueOf(other).FieldByIndex(field.Index))
+		}
+	}
+	return s
+}
+
+func keyOf(field reflect.StructField) string {
+	key, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+	return key
+}
