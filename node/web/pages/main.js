@@ -8,6 +8,7 @@ import { Access } from './views/access.js';
 import { Backups } from './views/backups.js';
 import { Create } from './views/create.js';
 import { Guest } from './views/guest.js';
+import { Guests } from './views/guests.js';
 import { Hosts } from './views/hosts.js';
 import { RunningJobs } from './views/jobs.js';
 import { Login } from './views/login.js';
@@ -21,7 +22,7 @@ const roles = ['look', 'operate', 'administer'];
 function Inside({ who, leave }) {
   const pair = usePair();
   const [page, name, tab] = useRoute();
-  const View = Object.hasOwn(views, page) ? views[page] : Pair;
+  const View = page === 'guests' && !name ? Guests : Object.hasOwn(views, page) ? views[page] : Pair;
   const may = role => roles.indexOf(who.role) >= roles.indexOf(role);
   return html`<${Frame} ...${{ who, leave, pair, page, name, may }}>
     ${pair.status && html`<${View} key=${name} ...${{ pair, may, name, tab }} />`}

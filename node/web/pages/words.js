@@ -17,7 +17,7 @@ export const t = {
   shortcuts: 'Keyboard shortcuts', findGuest: 'Go to a guest',
   keys: {
     p: 'Overview', t: 'Timeline', n: 'New guest', a: 'Users and tokens', '/': 'Go to a guest', 'Ctrl+]': 'Leave the screen or serial console',
-    '?': 'This list',
+    g: 'Guests', j: 'Next guest', k: 'Previous guest', '?': 'This list',
   },
 
   // Overall status
@@ -28,6 +28,26 @@ export const t = {
   tryOther: node => `Open the console of ${node}`,
   alarms: 'Alarms', since: (node, time) => `on ${node} since ${time}`,
   lastFailover: (node, guest, time) => `${guest} failed over to ${node} on ${time}`,
+
+  // An unreachable host
+  hostLost: (node, time) => time ? `Host ${node} has been unreachable for ${time}` : `Host ${node} is unreachable`,
+  mayBeDown: 'May be down', failedOver: 'Failed over', withoutReplica: 'No replica', withoutVote: 'No third vote', whatNext: 'Next',
+  newReplicasIn: (time, node) => `New replicas in ${time}, unless ${node} returns first.`, newReplicasNow: 'New replicas are being made.',
+  resyncOnReturn: node => `The replicas are resynced when ${node} returns.`,
+  voteOnReturn: node => `A guest without a third vote does not fail over until ${node} returns, or another host or a witness votes.`,
+  startOnReturn: node => `Unprotected guests start when ${node} returns.`,
+  promoteByHand: 'A guest that cannot fail over by itself has the command for that on its page.',
+  causedAlarms: n => `Details: ${count(n, 'alarm', 'alarms')}`,
+
+  // List of guests
+  label: 'Label', anyLabel: 'Any label', allGuests: 'All guests', noMatch: 'No guest matches.', selectAll: 'Select all listed guests',
+  select: name => `Select ${name}`, forGuests: (action, n) => `${action}: ${count(n, 'guest', 'guests')}`, someFailed: (n, all) => `${n} of ${all} have failed.`,
+  listedGuests: (n, all, selected) => (n < all ? `${n} of ` : '') + count(all, 'guest', 'guests') + (selected ? `, ${selected} selected` : ''),
+
+  // Pending changes
+  pending: 'pending', pendingChanges: 'Pending changes', discard: 'Discard', discardPending: name => `Discard the pending changes of ${name}`,
+  pendingText: 'They take effect when you shut the guest down and start it again. A reset or a failover leaves them pending.',
+  savedAsPending: 'Saved. Some changes wait for the next start.', levelPending: level => `It gets the level ${level} as soon as a host can take its replica.`,
 
   // Diagram of the hosts
   up: 'up', silent: 'unreachable', silentFor: time => `unreachable for ${time}`, shutDown: 'shut down', maintenance: 'in maintenance',
@@ -106,7 +126,7 @@ export const t = {
     copying: 'Copying', pruning: 'Pruning', reading: 'Reading', unpacking: 'Unpacking',
   },
   protection: 'Protection', level: 'Level', replica: 'Replica', why: 'Reason', wouldLose: 'At risk', workOf: time => `the last ${time} of work`,
-  checkpointPause: 'Last pause',
+  checkpointPause: 'Last pause', replicaHost: 'Its host', sizeUsed: (size, used) => `${size}, ${used} used`,
   levels: {
     resume: { name: 'Resume', text: 'If its host fails, the guest resumes from its latest checkpoint on the host of its replica.' },
     ft: { name: 'Fault tolerance', text: 'Like Resume, but network output is buffered until the replica has the checkpoint, so clients never see a rollback.' },
@@ -142,7 +162,9 @@ export const t = {
   more: 'Cloud-init and direct kernel boot', firstUser: 'User', firstUserHint: 'Created by cloud-init, if the image includes it.', sshKey: 'SSH public key',
   kernel: 'Kernel', initrd: 'Initrd', kernelLine: 'Kernel command line',
   sameAsCommand: 'Equivalent command', withScreen: 'Add a VNC display', startAtOnce: 'Start after creation',
-  createOn: node => `Create on ${node}`, createNamed: name => `Create ${name}`, fetching: 'Downloading the image',
+  firmware: 'Firmware', firmwares: { bios: 'BIOS', uefi: 'UEFI', secure: 'UEFI with Secure Boot' }, noBridge: node => `${node} has no bridge.`,
+  createOn: (node, starts) => `Create on ${node}${starts ? ' and start' : ''}`, theBestHost: 'the best host',
+  createNamed: name => `Create ${name}`, fetching: 'Downloading the image',
 
   // Settings of a guest
   general: 'General', add: 'Add', none: 'None.', yes: 'yes', settingsOf: (group, name) => `${group} of ${name}`,
@@ -168,6 +190,10 @@ export const t = {
 
   // Hosts, pools, devices and images
   hosts: 'Hosts', host: 'Host', allHosts: 'All hosts', state: 'State', guest: 'Guest', guests: 'Guests', certificate: 'Certificate',
+  addHost: 'Add a host', createJoinCommand: 'Create the join command', clusterName: 'Name of the cluster',
+  addHostText: 'Install vmctl on the new host first. It then joins with one command.',
+  growText: 'For a third host, the pair becomes a cluster with etcd, while the guests keep running. Install vmctl on the new host first.',
+  joinText: time => `Run this as root on the new host. It works once, until ${time}.`,
   startMaintenance: 'Start maintenance', drainNamed: node => `Put ${node} into maintenance`,
   drainText: 'Its guests migrate to other hosts. A protected guest with a PCI card reboots there.',
   endMaintenance: 'End maintenance', returnNamed: node => `Return ${node} to service`, returnText: 'The host accepts guests again.',

@@ -26,3 +26,7 @@ export const day = time => written(time, { weekday: 'long', day: 'numeric', mont
 export const moment = time => written(time, { dateStyle: 'medium', timeStyle: 'short' });
 export const weekTime = time => written(time, { weekday: 'short', hour: '2-digit', minute: '2-digit' });
 export const sentence = text => text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? '' : '.');
+
+// sizeAndUse describes a disk's file, or else gives the size in its spec.
+export const sizeAndUse = (file, size) => !file?.size_bytes ? size
+  : file.used_bytes === undefined ? bytes(file.size_bytes) : t.sizeUsed(bytes(file.size_bytes), bytes(file.used_bytes));

@@ -5,7 +5,18 @@ export function wishOf(form) {
   const spec = { name: form.name }, lines = [`vmctl vm create ${quoted(form.name || 'NAME')}`];
   const say = (flag, value) => lines.push(`--${flag} ${quoted(value)}`);
   const plain = (word, value = form[word]) => { if (value) { spec[word] = value; say(word, String(value)); } };
+  if (form.host) say('node', form.host);
   if (form.os !== 'linux') plain('os');
+  if (form.firmware === 'secure') {
+    spec.secure_boot = true;
+    lines.push('--secure-boot');
+  } else if (form.firmware === 'uefi' || form.os !== 'linux') {
+    plain('firmware');
+    if (form.os !== 'linux') {
+      spec.secure_boot = false;
+      lines.push('--secure-boot=false');
+    }
+  }
   plain('cpus', Number(form.cpus));
   plain('memory');
   const disk = Object.entries({ image: form.image, size: form.size }).filter(([, value]) => value);

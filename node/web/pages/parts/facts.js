@@ -2,7 +2,8 @@
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
-import { seconds } from '../lib/format.js';
+import { seconds, sizeAndUse } from '../lib/format.js';
+import { partnerOf } from '../lib/guests.js';
 import { run } from '../lib/jobs.js';
 import { coverOf, isProtected } from '../lib/pair.js';
 import { Badge, List } from './bits.js';
@@ -48,9 +49,11 @@ export function Facts({ guest, spec, may }) {
     <section class="card stack">
       <h2>${t.protection}</h2>
       <p class="quiet">${level?.text}</p>
+      ${guest.protection.pending && html`<p>${t.levelPending(t.levels[guest.protection.pending]?.name)}</p>`}
       ${isProtected(guest) && html`<${List} rows=${[
         [t.level, level?.name],
         [t.replica, html`<${Badge} tone=${cover.tone}>${cover.text}<//>`],
+        [t.replicaHost, partnerOf(guest)],
         [t.why, guest.replica?.reason],
         [t.wouldLose, guest.rpo_seconds !== null && cover.flows && guest.protection.level === 'resume' && t.workOf(seconds(guest.rpo_seconds))],
         [t.checkpointPause, guest.checkpoint?.pause_ms && seconds(guest.checkpoint.pause_ms / 1000)],
@@ -60,7 +63,8 @@ export function Facts({ guest, spec, may }) {
       <h2>${t.machine}</h2>
       <${List} rows=${[
         [t.cpus, guest.cpus], [t.memory, guest.memory],
-        [t.disks, lines(spec?.disks?.map(disk => [disk.name, disk.size, poolsOf(guest, disk.name)].filter(Boolean).join(' · ')))],
+        [t.disks, lines(spec?.disks?.map(disk => [disk.name, sizeAndUse(guest.disks?.find(one => one.name === disk.name), disk.size),
+          poolsOf(guest, disk.name)].filter(Boolean).join(' · ')))],
         [t.network, lines(spec?.nics?.map(nic => [nic.bridge ?? nic.network ?? nic.tap ?? nic.type, nic.mac].filter(Boolean).join(' · ')))],
         [t.devices, lines(guest.devices?.map(device => [device.name, device.problem && t.missing].filter(Boolean).join(' · ')))],
         [t.addresses, lines(guest.addresses)],

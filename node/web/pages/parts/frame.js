@@ -34,7 +34,7 @@ function Silence({ pair: { self, peer, at } }) {
 export function Frame({ who, leave, pair, page, name, may, children }) {
   const verdict = verdictOf(pair), main = useRef(), cluster = pair.status?.cluster?.name ?? pair.self;
   const places = [
-    ['', 'pair', pair.hosts?.length > 2 ? t.cluster : t.pair], ['hosts', 'host', t.hosts], ['backups', 'archive', t.backups],
+    ['', 'pair', pair.hosts?.length > 2 ? t.cluster : t.pair], ['guests', 'guests', t.guests], ['hosts', 'host', t.hosts], ['backups', 'archive', t.backups],
     ['jobs', 'list', t.jobsPage], ['timeline', 'time', t.timeline],
     ...may('administer') ? [['new', 'plus', t.newGuest], ['access', 'key', t.access]] : [],
   ];

@@ -2,9 +2,11 @@
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { commandLine, optionList, withoutEmpty } from '../lib/command.js';
+import { sizeAndUse } from '../lib/format.js';
 import { Badge, Check, Field } from './bits.js';
 import { ImageField } from './images.js';
 import { Card, choices, detached, Item, operate, useList } from './operate.js';
+import { orAtNextStart } from './pending.js';
 import { t } from '../words.js';
 
 const addDisk = (guest, pools) => operate({
@@ -12,8 +14,8 @@ const addDisk = (guest, pools) => operate({
   fields: html`<${Field} label=${t.diskSize} hint=${t.sizeHint} name="size" />
     <${ImageField} label=${t.diskImage} hint=${t.blankDiskHint} name="image" node=${guest.owner} />
     <${Field} label=${t.pool} name="pool" options=${{ '': t.defaultPool, ...pools }} />`,
-  command: values => commandLine('vm disk add', [guest.name, optionList(values) || 'SIZE']),
-  work: values => call('POST', ofGuest(guest.uuid, 'disks'), withoutEmpty(values)),
+  command: values => commandLine('vm disk add', [guest.name, optionList(values) || 'SIZE'], { pending: true }),
+  work: values => orAtNextStart('POST', guest.uuid, withoutEmpty(values), 'disks'),
 });
 
 const resizeDisk = (guest, disk) => operate({
@@ -40,8 +42,8 @@ const removeDisk = (guest, disk) => operate({
 const addDrive = guest => operate({
   title: t.addDrive, verb: t.add,
   fields: html`<${ImageField} label=${t.cdImage} name="image" node=${guest.owner} required />`,
-  command: ({ image }) => commandLine('vm set', [guest.name], { cdrom: image || 'FILE' }),
-  work: drive => call('PATCH', ofGuest(guest.uuid), { cdroms: [drive] }),
+  command: ({ image }) => commandLine('vm set', [guest.name], { cdrom: image || 'FILE', pending: true }),
+  work: drive => orAtNextStart('PATCH', guest.uuid, { cdroms: [drive] }),
 });
 
 export function Disks({ guest, spec }) {
@@ -49,7 +51,8 @@ export function Disks({ guest, spec }) {
   return html`<${Card} title=${t.disks} actions=${[[t.addDisk, () => addDisk(guest, pools)], !spec.cdroms?.length && [t.addDrive, () => addDrive(guest)]]}>
     ${spec.disks?.filter(disk => !['firmware', 'tpm'].includes(disk.bus)).map(disk => {
       const file = guest.disks?.find(one => one.name === disk.name) ?? {};
-      return html`<${Item} name=${disk.name} details=${[[disk.size, disk.bus ?? 'virtio', t.inPools(file.pool, file.replica_pool, file.shared)]]} actions=${[
+      return html`<${Item} name=${disk.name} details=${[[sizeAndUse(file, disk.size), disk.bus ?? 'virtio', t.inPools(file.pool, file.replica_pool, file.shared)]]}
+        actions=${[
         [t.resize, () => resizeDisk(guest, disk)], Object.keys(pools).length > 1 && [t.moveDisk, () => moveDisk(guest, disk, pools)],
         [t.remove, () => removeDisk(guest, disk)],
       ]} />`;
@@ -71,14 +74,14 @@ const nicOptions = ({ type, ...nic }) =>
 
 const addNIC = spec => operate({
   title: t.addNIC, verb: t.add, fields: nicFields(),
-  command: values => commandLine('vm nic add', [spec.name, nicOptions(nicOf(values))]),
-  work: values => call('POST', ofGuest(spec.uuid, 'nics'), nicOf(values)),
+  command: values => commandLine('vm nic add', [spec.name, nicOptions(nicOf(values))], { pending: true }),
+  work: values => orAtNextStart('POST', spec.uuid, nicOf(values), 'nics'),
 });
 
 // patchList edits the current list, because PATCH replaces all of it.
 async function patchList(uuid, key, change) {
-  const { spec } = await call('GET', ofGuest(uuid));
-  return call('PATCH', ofGuest(uuid), { [key]: change(spec[key] ?? []) });
+  const { spec, pending } = await call('GET', ofGuest(uuid)), { next = spec } = pending ? await call('POST', ofGuest(uuid, 'preview'), {}) : {};
+  return orAtNextStart('PATCH', uuid, { [key]: change(next[key] ?? []) });
 }
 
 function editNIC(spec, nic) {
@@ -87,7 +90,7 @@ function editNIC(spec, nic) {
     : { ...nicOf(values).type === type ? rest : withoutEmpty({ model: nic.model, slot: nic.slot }), ...nicOf(values) });
   operate({
     title: t.changeNamed(nic.mac), fields: nicFields(nic),
-    command: values => commandLine('vm set', [spec.name], { nic: edited(values)(spec.nics).map(({ slot, ...one }) => nicOptions(one)) }),
+    command: values => commandLine('vm set', [spec.name], { nic: edited(values)(spec.nics).map(({ slot, ...one }) => nicOptions(one)), pending: true }),
     work: values => patchList(spec.uuid, 'nics', edited(values)),
   });
 }
@@ -108,7 +111,7 @@ const attach = (spec, names, device) => operate({
   title: device ? t.changeNamed(device.name) : t.attachDevice,
   fields: html`<${Field} label=${t.device} name="name" options=${choices(names)} />
     <${Check} label=${t.isRequired} name="required" defaultChecked=${device?.required} />`,
-  command: ({ name, required }) => commandLine('vm set', [spec.name], { device: required ? `${name},required` : name }),
+  command: ({ name, required }) => commandLine('vm set', [spec.name], { device: required ? `${name},required` : name, pending: true }),
   work: ({ name, required }) => patchList(spec.uuid, 'devices', list => {
     const entry = { name, required: Boolean(required) };
     return device ? list.map(one => one.name === name ? entry : one) : [...list, entry];
@@ -121,7 +124,7 @@ const withoutDevice = name => list => list.flatMap((one, i) => one.name !== name
 
 const detach = (spec, { name }) => operate({
   title: t.removeNamed(name), verb: t.remove, danger: true,
-  command: () => commandLine('vm set', [spec.name], { 'remove-device': name }),
+  command: () => commandLine('vm set', [spec.name], { 'remove-device': name, pending: true }),
   work: () => patchList(spec.uuid, 'devices', withoutDevice(name)),
 });
 

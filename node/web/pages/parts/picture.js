@@ -35,7 +35,8 @@ function Host({ host, side, self, load, alarms, plug }) {
   const faults = Object.entries(t.hostFaults).filter(([kind]) => alarms.some(alarm => alarm.node === host.name && alarm.kind === kind));
   return html`<div class="host ${side}">
     <div class="row"><h3><${Icon} name="host" />${host.name}</h3><${Badge} tone=${health.tone}>${health.text}<//></div>
-    <p class="quiet">${[host.cpus && t.size(host.cpus, bytes(host.memory_bytes)), host.name === self && t.servesPage].filter(Boolean).join(' · ')}</p>
+    <p class="quiet">${[host.addr, host.cpus && t.size(host.cpus, bytes(host.memory_bytes)), host.name === self && t.servesPage]
+      .filter(Boolean).join(' · ')}</p>
     <div class="meters">
       <${Meter} label=${t.cpu} part=${now?.cpu} /><${Meter} label=${t.memory} part=${now?.memory} /><${Meter} label=${t.disk} part=${now?.disk} />
     </div>
@@ -101,7 +102,7 @@ function Resident({ guest, move, outlook }) {
     <a class="tile ${toneOf(guest)}" href=${to('guests', guest.name)} data-guest=${guest.name} data-host=${guest.owner}>
       <strong>${guest.name}</strong>
       <${Badge} tone=${toneOf(guest)}>${t.states[guest.state] ?? guest.state}<//>
-      <small>${[t.size(guest.cpus, guest.memory), guest.addresses?.[0]].filter(Boolean).join(' · ')}</small>
+      <small class="size">${[t.size(guest.cpus, guest.memory), guest.addresses?.[0]].filter(Boolean).join(' · ')}</small>
       <small class="cover ${cover.tone}">${move?.text ?? (partner && isProtected(guest) ? t.replicaOn(partner, cover.text) : cover.text)}</small>
       ${progress !== undefined && html`<${Bar} part=${progress} label=${t.replicaOf(guest.name)} />`}
     </a>
@@ -128,7 +129,8 @@ function linkOf(hosts) {
 export function Picture({ pair: { status, hosts, self, alarms }, loads, outlooks, plug }) {
   const moves = jobs.use().filter(job => job.moves && !job.over), paired = hosts.length > 1;
   if (hosts.length > 2) {
-    return html`<div class="picture many">${hosts.map(host => html`
+    return html`${status.cluster.witness && html`<div class="picture"><${Third} cluster=${status.cluster} hosts=${[]} ...${{ self, alarms, plug }} /></div>`}
+    <div class="picture many ${status.vms.length > 12 ? 'dense' : ''}">${hosts.map(host => html`
       <${HostCard} key=${host.name} load=${loads?.find(load => load.name === host.name)}
         ...${{ host, status, self, alarms, moves, outlooks, plug }} />`)}</div>`;
   }

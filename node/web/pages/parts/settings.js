@@ -6,6 +6,7 @@ import { go } from '../lib/route.js';
 import { Check, Field, List } from './bits.js';
 import { Devices, Disks, NICs } from './hardware.js';
 import { Card, choices, detached, operate } from './operate.js';
+import { orAtNextStart } from './pending.js';
 import { t } from '../words.js';
 
 const number = { type: 'number', step: 'any' };
@@ -70,8 +71,8 @@ const inputOf = spec => setting => setting.check
 const edit = (spec, title, settings) => operate({
   title: t.settingsOf(title, spec.name),
   fields: html`<div class="fields">${settings.map(inputOf(spec))}</div>`,
-  command: values => [commandLine('vm set', [spec.name]), ...changedSettings(spec, settings, values).map(flagText)].join(' '),
-  work: values => call('PATCH', ofGuest(spec.uuid), patchOf(changedSettings(spec, settings, values))),
+  command: values => [commandLine('vm set', [spec.name]), ...changedSettings(spec, settings, values).map(flagText), '--pending'].join(' '),
+  work: values => orAtNextStart('PATCH', spec.uuid, patchOf(changedSettings(spec, settings, values))),
 });
 
 const labelLines = labels => Object.entries(labels ?? {}).map(label => label.join('='));

@@ -21,7 +21,10 @@ export function useShortcuts(pair) {
   const names = useRef();
   names.current = pair.status?.vms.map(guest => guest.name) ?? [];
   useEffect(() => {
-    const keys = { p: () => go(), t: () => go('timeline'), n: () => go('new'), a: () => go('access'), '/': () => findGuest(names.current), '?': showShortcuts };
+    const keys = {
+      p: () => go(), g: () => go('guests'), t: () => go('timeline'), n: () => go('new'), a: () => go('access'), '?': showShortcuts,
+      '/': () => findGuest(names.current), k: () => document.querySelector('a[rel=prev]')?.click(), j: () => document.querySelector('a[rel=next]')?.click(),
+    };
     const pressed = event => {
       if (!keys[event.key] || event.ctrlKey || event.metaKey || event.altKey || event.target.closest('form, dialog, input, select, .glass')) return;
       event.preventDefault();

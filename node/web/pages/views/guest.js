@@ -2,6 +2,7 @@
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { useEvents } from '../lib/events.js';
+import { listing, neighboursOf } from '../lib/guests.js';
 import { changes } from '../lib/jobs.js';
 import { toneOf } from '../lib/pair.js';
 import { usePoll } from '../lib/poll.js';
@@ -12,6 +13,7 @@ import { Badge, Code, Empty } from '../parts/bits.js';
 import { Events } from '../parts/events.js';
 import { Facts } from '../parts/facts.js';
 import { GuestLoad } from '../parts/load.js';
+import { Pending } from '../parts/pending.js';
 import { Power } from '../parts/power.js';
 import { Screen } from '../parts/screen.js';
 import { Serial } from '../parts/serial.js';
@@ -37,13 +39,20 @@ const ByHand = ({ promote, here }) => html`<div class="note bad stack tight">
 const parts = { screen: Screen, serial: Serial, graphs: GuestLoad, settings: Settings, snapshots: Snapshots, backups: GuestBackups, events: History };
 
 export function Guest({ pair, may, name, tab }) {
-  const guest = pair.status.vms.find(one => one.name === name);
-  const spec = usePoll(guest && (signal => call('GET', ofGuest(name), undefined, signal)), 10000, [changes.use()]).value?.spec;
-  if (!guest) return html`<${Empty}><h1>${t.noSuchGuest(name)}</h1><a href=${to()}>${t.backToPair}</a><//>`;
+  const brief = pair.status.vms.find(one => one.name === name);
+  const { spec, disks } = usePoll(brief && (signal => call('GET', ofGuest(name), undefined, signal)), 10000, [changes.use()]).value ?? {};
+  if (!brief) return html`<${Empty}><h1>${t.noSuchGuest(name)}</h1><a href=${to()}>${t.backToPair}</a><//>`;
+  const guest = { ...brief, disks: brief.disks?.map(disk => ({ ...disks?.find(one => one.path === disk.path), ...disk })) }; // a list has no sizes
+  const [previous, next] = neighboursOf(brief, pair.status.vms, listing.get());
   const tabs = Object.keys(parts)
     .filter(one => ({ screen: may('operate') && spec?.display === 'vnc', serial: may('operate'), settings: may('administer') })[one] ?? true);
   const shown = tabs.includes(tab) ? tab : tabs[0], alarms = pair.alarms.filter(alarm => alarm.vm === name);
   return html`
+    <nav class="row neighbours" aria-label=${t.guests}>
+      <a class="grow" href=${to('guests')}>${t.allGuests}</a>
+      ${previous && html`<a rel="prev" href=${to('guests', previous.name, tab ?? '')}>← ${previous.name}</a>`}
+      ${next && html`<a rel="next" href=${to('guests', next.name, tab ?? '')}>${next.name} →</a>`}
+    </nav>
     <div class="row heading">
       <div class="row grow">
         <h1>${name}</h1>
@@ -56,6 +65,7 @@ export function Guest({ pair, may, name, tab }) {
       ${Object.entries(guest.labels ?? {}).map(label => html`<code class="label">${label.join('=')}</code>`)}</p>`}
     ${alarms.length > 0 && html`<div class="note warn"><${Alarms} alarms=${alarms} /></div>`}
     ${guest.promote && html`<${ByHand} promote=${guest.promote} here=${guest.node} />`}
+    <${Pending} ...${{ guest, may }} />
     ${spec && html`<div class="beside">
       <div class="stack">
         <nav class="tabs" aria-label=${name}>

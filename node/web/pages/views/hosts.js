@@ -3,7 +3,8 @@ import { html } from '../lib/ui.js';
 import { call } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
 import { bytes, moment } from '../lib/format.js';
-import { Badge, Check, Field, List } from '../parts/bits.js';
+import { Badge, Check, Code, Field, List } from '../parts/bits.js';
+import { ask } from '../parts/dialog.js';
 import { Images } from '../parts/images.js';
 import { Card, choices, Item, operate, useList } from '../parts/operate.js';
 import { t } from '../words.js';
@@ -25,11 +26,35 @@ function Host({ host, pair, may }) {
     actions=${[may('operate') && host.reachable && [drained ? t.endMaintenance : t.startMaintenance, () => setMaintenance(host.name, !drained)]]}>
     <${List} rows=${[
       [t.state, html`<${Badge} tone=${!host.reachable ? 'bad' : drained ? 'warn' : 'good'}>${!host.reachable ? t.silent : drained ? t.maintenance : t.up}<//>`],
+      [t.addresses, (host.paths?.map(path => path.addr) ?? [host.addr]).join(', ')],
       [t.guests, pair.status.vms.filter(guest => guest.owner === host.name).map(guest => guest.name).join(', ')],
       [t.machine, host.cpus && t.size(host.cpus, bytes(host.memory_bytes))], ['vmctl', about.version], ['QEMU', about.qemu],
       [t.certificate, about.console && t.ends(moment(about.console.certificate_expires))],
     ]} />
   <//>`;
+}
+
+const Witness = ({ witness }) => html`<${Card} title=${t.witnessNamed(witness.name)}>
+  <${List} rows=${[
+    [t.state, html`<${Badge} tone=${witness.reachable ? 'good' : 'bad'}>${witness.reachable ? t.up : t.silent}<//>`], [t.addresses, witness.addr],
+  ]} />
+<//>`;
+
+// addHost prepares the cluster, and shows the command with which the new host joins it.
+async function addHost({ status: { cluster }, hosts }) {
+  const grows = hosts.length === 2 && !cluster.grown;
+  let token;
+  const isPrepared = await operate({
+    title: t.addHost, text: grows ? t.growText : t.addHostText, verb: t.createJoinCommand,
+    fields: !cluster && html`<${Field} label=${t.clusterName} name="name" required />`,
+    command: ({ name }) => cluster ? `${grows ? 'vmctl cluster grow\n' : ''}vmctl cluster token` : commandLine('cluster init', [name || 'NAME']),
+    work: async ({ name }) => {
+      const prepared = !cluster ? await call('POST', '/v1/cluster/init', { name }) : grows && await call('POST', '/v1/cluster/grow', {});
+      token = await call('POST', '/v1/cluster/token');
+      return { warnings: prepared.warnings };
+    },
+  });
+  if (isPrepared) ask({ title: t.addHost, text: t.joinText(moment(token.expires)), fields: html`<${Code} text=${token.command} />` });
 }
 
 function addPool(nodes) {
@@ -116,8 +141,9 @@ function Devices({ nodes, admin }) {
 
 export function Hosts({ pair, may }) {
   const nodes = pair.hosts.map(host => host.name), admin = may('administer');
-  return html`<h1>${t.hosts}</h1>
-    <div class="halves">${pair.hosts.map(host => html`<${Host} key=${host.name} ...${{ host, pair, may }} />`)}</div>
+  return html`<div class="row"><h1 class="grow">${t.hosts}</h1>${admin && html`<button onClick=${() => addHost(pair)}>${t.addHost}</button>`}</div>
+    <div class="halves">${pair.hosts.map(host => html`<${Host} key=${host.name} ...${{ host, pair, may }} />`)}
+      ${pair.status.cluster?.witness && html`<${Witness} witness=${pair.status.cluster.witness} />`}</div>
     <div class="halves"><${Pools} ...${{ nodes, admin }} /><${Devices} ...${{ nodes, admin }} /></div>
     ${admin && html`<div class="halves">${pair.hosts.filter(host => host.reachable).map(({ name }) => html`<${Images} key=${name} node=${name} />`)}</div>`}`;
 }

@@ -4,6 +4,7 @@ import { call } from '../lib/api.js';
 import { useEvents } from '../lib/events.js';
 import { failoversIn } from '../lib/failovers.js';
 import { moment, sentence } from '../lib/format.js';
+import { incidentsOf } from '../lib/incidents.js';
 import { useHistory } from '../lib/load.js';
 import { verdictOf } from '../lib/pair.js';
 import { usePoll } from '../lib/poll.js';
@@ -11,12 +12,14 @@ import { to } from '../lib/route.js';
 import { Alarms } from '../parts/alarms.js';
 import { Empty, Failure } from '../parts/bits.js';
 import { Icon } from '../parts/icon.js';
+import { Incident } from '../parts/incident.js';
 import { HostLoad } from '../parts/load.js';
 import { fateTones, Picture } from '../parts/picture.js';
 import { t } from '../words.js';
 
 function Verdict({ pair }) {
-  const { tone, text } = verdictOf(pair), [last] = failoversIn(useEvents(pair, 24));
+  const { tone, text } = verdictOf(pair), failovers = failoversIn(useEvents(pair, 24)), [last] = failovers;
+  const { incidents, rest } = incidentsOf(pair, failovers);
   if (pair.error) return html`<h1 class="unseen">${text}</h1>`;
   return html`<section class="verdict ${tone}">
     <${Icon} name=${tone} />
@@ -24,7 +27,8 @@ function Verdict({ pair }) {
       <h1>${text}</h1>
       <p>${pair.status.vms.some(guest => pair.status.summary.startsWith(guest.name)) ? pair.status.summary : sentence(pair.status.summary)}</p>
       ${last && html`<p><a href=${to('timeline')}>${t.lastFailover(last.turn.node, last.turn.vm, moment(last.turn.at))}</a></p>`}
-      <${Alarms} alarms=${pair.alarms} />
+      ${incidents.map(incident => html`<${Incident} key=${incident.host.name} ...${incident} />`)}
+      <${Alarms} alarms=${rest} />
     </div>
   </section>`;
 }

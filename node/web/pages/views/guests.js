@@ -1,0 +1,101 @@
+// The table of all guests, with actions on several at once.
+import { html, useState } from '../lib/ui.js';
+import { call, ofGuest } from '../lib/api.js';
+import { commandLine, withoutEmpty } from '../lib/command.js';
+import { labelsOf, listed, listing, partnerOf } from '../lib/guests.js';
+import { carryOut, run } from '../lib/jobs.js';
+import { coverOf, isProtected, isUp, toneOf } from '../lib/pair.js';
+import { to } from '../lib/route.js';
+import { Badge, Empty, Field } from '../parts/bits.js';
+import { ask } from '../parts/dialog.js';
+import { choices } from '../parts/operate.js';
+import { t } from '../words.js';
+
+const power = (verb, fits) => ({
+  label: t.verbs[verb], text: t.actWarnings[verb], danger: verb === 'kill', fits, atOnce: 4, command: `vm ${verb}`,
+  work: guest => call('POST', ofGuest(guest.uuid, verb)),
+});
+
+const isKnown = guest => guest.state !== 'unknown';
+
+const actionsFor = hosts => [
+  power('start', guest => guest.state === 'stopped' && !guest.template), power('stop', isUp), power('kill', guest => isKnown(guest) && guest.run),
+  { label: t.move, text: t.moveText, fits: guest => isKnown(guest) && hosts.length > 1, atOnce: 1, command: 'migrate',
+    fields: html`<${Field} label=${t.destination} name="to" options=${{ '': t.bestHost, ...choices(hosts) }} />`,
+    work: (guest, options, signal) => options.to !== guest.owner && carryOut(ofGuest(guest.uuid, 'migrate'), withoutEmpty(options), signal, () => {}) },
+  { label: t.takeSnapshot, fits: isKnown, atOnce: 1, command: 'snapshot create',
+    work: (guest, _, signal) => carryOut(ofGuest(guest.uuid, 'snapshots'), {}, signal, () => {}) },
+];
+
+// applyTo runs an action as one job. One guest's failure does not spare the others.
+async function applyTo(guests, { label, text, danger, fields, command, atOnce, work }) {
+  const title = t.forGuests(label, guests.length);
+  const options = await ask({
+    title, text, danger, fields, verb: label, command: flags => guests.map(guest => commandLine(command, [guest.name], flags)).join('\n'),
+  });
+  if (!options) return;
+  run({ title, cancellable: true, progress: 0 }, async (tell, signal) => {
+    const queue = [...guests], failures = [], warnings = [];
+    let done = 0;
+    await Promise.all(Array.from({ length: atOnce }, async () => {
+      for (let guest; !signal.aborted && (guest = queue.shift());) {
+        try {
+          warnings.push(...(await work(guest, options, signal)).warnings ?? []);
+        } catch (error) {
+          failures.push(`${guest.name}: ${error.message}.`);
+        }
+        tell({ progress: ++done / guests.length, text: t.partOf(done, guests.length) });
+      }
+    }));
+    signal.throwIfAborted();
+    if (failures.length) throw Object.assign(new Error(t.someFailed(failures.length, guests.length)), { hint: failures.join(' ') });
+    return { warnings: [...new Set(warnings)] };
+  });
+}
+
+function Row({ guest, tick }) {
+  const cover = coverOf(guest);
+  return html`<tr data-row=${guest.name}>
+    ${tick && html`<td>${tick}</td>`}
+    <th scope="row"><a href=${to('guests', guest.name)}>${guest.name}</a> ${guest.pending && html`<${Badge} tone="warn">${t.pending}<//>`}</th>
+    <td><${Badge} tone=${toneOf(guest)}>${guest.template ? t.template : t.states[guest.state] ?? guest.state}<//></td>
+    <td>${guest.owner}</td>
+    <td class="wide-only">${partnerOf(guest) || '–'}</td>
+    <td class="wide-only">${t.levels[guest.protection.level]?.name} ${isProtected(guest) && html`<small class="cover ${cover.tone}">${cover.text}</small>`}</td>
+    <td class="wide-only">${guest.cpus}</td>
+    <td class="wide-only">${guest.memory}</td>
+    <td class="wide-only labels">${labelsOf(guest).map(label => html`<code class="label">${label}</code> `)}</td>
+  </tr>`;
+}
+
+export function Guests({ pair: { status, hosts }, may }) {
+  const how = listing.use(), set = change => listing.set({ ...how, ...change }), [ticked, setTicked] = useState([]);
+  const guests = listed(status.vms, how), selected = guests.filter(guest => ticked.includes(guest.uuid)); // never one that the filter hides
+  const filter = name => ({ name, value: how[name], onInput: event => set({ [name]: event.target.value }) });
+  const among = (all, names, chosen) => ({ '': all, ...choices([...names, chosen].filter(Boolean).sort()) });
+  const tick = (some, label) => may('operate') && html`<input type="checkbox" aria-label=${label} checked=${some.every(guest => selected.includes(guest))}
+    onChange=${({ target }) => setTicked([...selected.filter(guest => !some.includes(guest)), ...target.checked ? some : []].map(guest => guest.uuid))} />`;
+  const columns = { name: t.name, state: t.state, host: t.host, replica: t.replica, protection: t.protection, cpus: t.cpus, memory: t.memory };
+  return html`<h1>${t.guests}</h1>
+    <div class="fields three">
+      <${Field} label=${t.search} type="search" ...${filter('text')} />
+      <${Field} label=${t.host} options=${among(t.allHosts, hosts.map(host => host.name), how.host)} ...${filter('host')} />
+      <${Field} label=${t.label} options=${among(t.anyLabel, status.vms.flatMap(labelsOf), how.label)} ...${filter('label')} />
+    </div>
+    <div class="row bulk">
+      <span class="grow quiet" role="status">${t.listedGuests(guests.length, status.vms.length, selected.length)}</span>
+      ${may('operate') && actionsFor(hosts.filter(host => host.reachable).map(host => host.name)).map(action => html`
+        <button class="small" disabled=${!selected.some(action.fits)} onClick=${() => applyTo(selected.filter(action.fits), action)}>${action.label}</button>`)}
+    </div>
+    ${guests.length === 0 ? html`<${Empty}>${status.vms.length ? t.noMatch : t.noGuests}<//>` : html`<div class="card table"><table aria-label=${t.guests}>
+      <thead><tr>
+        ${may('operate') && html`<td>${tick(guests, t.selectAll)}</td>`}
+        ${Object.entries(columns).map(([by, words], i) => html`
+          <th scope="col" class=${i > 2 ? 'wide-only' : ''} aria-sort=${by !== how.by ? undefined : how.descending ? 'descending' : 'ascending'}>
+            <button class="plain" onClick=${() => set({ by, descending: by === how.by && !how.descending })}>${words}</button>
+          </th>`)}
+        <th scope="col" class="wide-only quiet">${t.labels}</th>
+      </tr></thead>
+      <tbody>${guests.map(guest => html`<${Row} key=${guest.uuid} guest=${guest} tick=${tick([guest], t.select(guest.name))} />`)}</tbody>
+    </table></div>`}`;
+}
