@@ -1,6 +1,7 @@
 package drives
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -66,10 +67,11 @@ func (s *SMART) FailingDrives(ctx context.Context) (problems []string) {
 			}
 			var report smartReport
 			output := s.Run(ctx, "--json", "--nocheck=standby", "--info", "--health", "--attributes", "--device="+kind, device.Name)
-			if json.Unmarshal(output, &report) != nil || report.Status == nil {
+			if json.Unmarshal(output, &report) != nil || report.Status == nil && len(report.ATA.Table) == 0 { // some controllers pass on no status
 				s.problems[key] = before[key]
 			} else if symptoms := report.symptoms(); len(symptoms) > 0 {
-				s.problems[key] = fmt.Sprintf("%s (%s, serial number %s) reports %s", device.Name, report.Model, report.Serial, strings.Join(symptoms, " and "))
+				s.problems[key] = fmt.Sprintf("%s (%s, serial number %s) reports %s", device.Name,
+					cmp.Or(report.Model, report.SCSIModel), report.Serial, strings.Join(symptoms, " and "))
 			}
 		}
 	}
@@ -77,10 +79,11 @@ func (s *SMART) FailingDrives(ctx context.Context) (problems []string) {
 }
 
 type smartReport struct {
-	Model  string                 `json:"model_name"`
-	Serial string                 `json:"serial_number"`
-	Status *struct{ Passed bool } `json:"smart_status"`
-	ATA    struct {
+	Model     string                 `json:"model_name"`
+	SCSIModel string                 `json:"scsi_model_name"`
+	Serial    string                 `json:"serial_number"`
+	Status    *struct{ Passed bool } `json:"smart_status"`
+	ATA       struct {
 		Table []struct {
 			Name       string
 			WhenFailed string `json:"when_failed"`
@@ -96,7 +99,7 @@ type smartReport struct {
 // symptoms leaves out the counters that never fall, because their alarm could never end. It goes by the attributes' names, since
 // vendors reuse their numbers.
 func (r smartReport) symptoms() (list []string) {
-	if !r.Status.Passed {
+	if r.Status != nil && !r.Status.Passed {
 		list = append(list, "a failed health check")
 	}
 	for _, a := range r.ATA.Table {

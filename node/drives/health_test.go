@@ -32,6 +32,7 @@ func TestFailingDrives(t *testing.T) {
 		{passed + `"ata_smart_attributes": {"table": [{"name": "Current_Pending_Sector", "raw": {"value": 8}}]}}`, "8 unreadable sectors"},
 		{`{"smartctl": {"exit_status": 2}}`, "8 unreadable sectors"}, // it sleeps
 		{`{"model_name": "M", "serial_number": "S", "smart_status": {"passed": false}}`, "/dev/sda (M, serial number S) reports a failed health check"},
+		{`{"scsi_model_name": "M", "ata_smart_attributes": {"table": [{"name": "Current_Pending_Sector", "raw": {"value": 9}}]}}`, "9 unreadable"},
 		{passed + `"nvme_smart_health_information_log": {"percentage_used": 101}}`, "endurance"},
 		{passed + `"model_name": "new"}`, "[]"},
 	} {

@@ -1,6 +1,7 @@
 package cloudinit
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -123,7 +124,7 @@ func (c *CloudInit) checkNetworkConfig() error {
 	case len(c.NetworkConfig) > maxTextSize:
 		return fmt.Errorf("it has %d bytes, but the limit is %d", len(c.NetworkConfig), maxTextSize)
 	case strings.Join(slices.Concat(c.IP, c.DNS), "")+c.Gateway != "":
-		return errors.New("it replaces ip, gateway and dns: give either")
+		return errors.New("it replaces ip, gateway and dns: give either (--network-config '' removes it)")
 	}
 	document, err := parse.OnlyDocument([]byte(c.NetworkConfig))
 	if err != nil {
@@ -135,7 +136,20 @@ func (c *CloudInit) checkNetworkConfig() error {
 	if version := document.Field("version").Root().Value; version != "1" && version != "2" && document.Field("config").Root().Value != "disabled" {
 		return errors.New("cloud-init would ignore it: give `version: 1` or `version: 2`")
 	}
-	return nil
+	return checkMACsAreText(document.Root())
+}
+
+// sexagesimalMAC matches a MAC address that cloud-init's YAML 1.1 reads as a number to base 60.
+var sexagesimalMAC = regexp.MustCompile(`^[1-9]\d(:[0-5]\d){5}$`)
+
+func checkMACsAreText(node *yaml.Node) (err error) {
+	if node.Style == 0 && sexagesimalMAC.MatchString(node.Value) {
+		return fmt.Errorf("line %d: cloud-init would read %s as a number: put it in quotes", node.Line, node.Value)
+	}
+	for _, child := range node.Content {
+		err = cmp.Or(err, checkMACsAreText(child))
+	}
+	return err
 }
 
 // CheckSSHKey validates a public SSH key in authorized_keys format, which may start with options.

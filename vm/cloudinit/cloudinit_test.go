@@ -251,7 +251,10 @@ func TestOwnNetworkConfig(t *testing.T) {
 	if own.ForClonedGuest().NetworkConfig+own.ForCloneAt(nil, "", nil).NetworkConfig != "" {
 		t.Error("a clone inherits the addresses")
 	}
-	for _, bad := range []CloudInit{{NetworkConfig: "ethernets: {}"}, {NetworkConfig: "version: [2"}, {NetworkConfig: "version: 2", IP: []string{dhcp}}} {
+	for _, bad := range []CloudInit{
+		{NetworkConfig: "ethernets: {}"}, {NetworkConfig: "version: [2"}, {NetworkConfig: "version: 2", IP: []string{dhcp}},
+		{NetworkConfig: "version: 1\nconfig:\n- mac_address: 52:54:00:12:34:56"},
+	} {
 		if bad.Check(1) == nil {
 			t.Errorf("%+v is accepted", bad)
 		}

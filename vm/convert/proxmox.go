@@ -43,8 +43,8 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 		OS:                values["ostype"],
 		CPUs:              max(1, parseCount(values["cores"])) * max(1, parseCount(values["sockets"])),
 		Firmware:          firstNonEmpty(parseFirmware(values["bios"]), BIOS),
-		RTCUsesLocalTime:  values["localtime"] == "1",
-		IsTemplate:        values["template"] == "1",
+		RTCUsesLocalTime:  isProxmoxTrue(values["localtime"]),
+		IsTemplate:        isProxmoxTrue(values["template"]),
 	}
 	if arch := values["arch"]; arch != "" && arch != "x86_64" {
 		return g, fmt.Errorf("%w: it is a container, or built for %.20s processors", errBadDescription, arch)
@@ -69,8 +69,9 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 				g.OmittedFeatures = append(g.OmittedFeatures, "a CD-ROM drive")
 				continue
 			}
-			if _, named := proxmoxOption(value, "file"); named != "" {
-				volume = named
+			for _, alias := range []string{"file", "volume"} {
+				_, named := proxmoxOption(value, alias)
+				volume = firstNonEmpty(named, volume)
 			}
 			if strings.HasSuffix(volume, "-cloudinit") || strings.HasSuffix(volume, ":cloudinit") {
 				g.OmittedFeatures = append(g.OmittedFeatures, "a CD-ROM drive")
@@ -94,10 +95,11 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 			if strings.Contains(value, ",mbps") || strings.Contains(value, ",iops") || strings.Contains(value, ",bps") {
 				g.OmittedFeatures = append(g.OmittedFeatures, "a disk I/O limit")
 			}
-			if _, readOnly := proxmoxOption(value, "ro"); readOnly == "1" {
+			if _, readOnly := proxmoxOption(value, "ro"); isProxmoxTrue(readOnly) {
 				g.OmittedFeatures = append(g.OmittedFeatures, "a disk's read-only flag")
 			}
 			g.Disks = append(g.Disks, d)
+			g.omitProxmoxOptions(key, value)
 		case proxmoxNIC.MatchString(key):
 			model, bridge := proxmoxOption(value, "bridge")
 			model, mac, _ := strings.Cut(model, "=")
@@ -113,10 +115,10 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 				return g, err
 			}
 			nic := NIC{MAC: mac, Network: bridge, VLAN: parseCount(tag), Model: model}
-			if down == "1" {
+			if isProxmoxTrue(down) {
 				nic = nic.unplugged()
 			}
-			if _, firewall := proxmoxOption(value, "firewall"); firewall == "1" {
+			if _, firewall := proxmoxOption(value, "firewall"); isProxmoxTrue(firewall) {
 				g.OmittedFeatures = append(g.OmittedFeatures, "firewall rules")
 			}
 			if _, trunks := proxmoxOption(value, "trunks"); trunks != "" {
@@ -126,9 +128,12 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 				g.OmittedFeatures = append(g.OmittedFeatures, "a NIC bandwidth limit")
 			}
 			g.NICs = append(g.NICs, nic)
+			g.omitProxmoxOptions(key, value)
+		case key == "smbios1":
+			g.omitProxmoxOptions(key, value)
 		case key == "cpulimit" && value != "0":
 			g.OmittedFeatures = append(g.OmittedFeatures, "a CPU limit")
-		case key == "onboot" && value == "1":
+		case key == "onboot" && isProxmoxTrue(value):
 			g.OmittedFeatures = append(g.OmittedFeatures, "autostart with the host")
 		case slices.Contains(proxmoxCloudInit, strings.TrimRight(key, "0123456789")):
 			if omitted := "settings for cloud-init"; !sections[omitted] {
@@ -188,6 +193,28 @@ var proxmoxOmitted = map[string]string{
 	"description": "its notes",
 	"tags":        "its tags",
 	"vmstate":     omittedMemory,
+}
+
+// proxmoxCoveredOption matches the options of a device that are imported, that another note covers, or that only tune the source's QEMU.
+var proxmoxCoveredOption = regexp.MustCompile(`^(file|volume|size|format|media|ro|(m?bps|iops).*|aio|cache|discard|iothread|queues|` +
+	`model|macaddr|bridge|tag|link_down|firewall|trunks|rate|uuid|base64)$`)
+
+// omitProxmoxOptions lists every other option of a device as left out.
+func (g *SourceGuest) omitProxmoxOptions(device, options string) {
+	var omitted []string
+	for option := range strings.SplitSeq(options, ",") {
+		name, value, hasValue := strings.Cut(option, "=")
+		if isModel := strings.Count(value, ":") == 5; hasValue && !isModel && !proxmoxCoveredOption.MatchString(name) {
+			omitted = append(omitted, name)
+		}
+	}
+	if len(omitted) > 0 {
+		g.OmittedFeatures = append(g.OmittedFeatures, fmt.Sprintf("the setting %.100q of %.40s", strings.Join(omitted, ","), device))
+	}
+}
+
+func isProxmoxTrue(value string) bool {
+	return slices.Contains([]string{"1", "on", "yes", "true"}, strings.ToLower(value))
 }
 
 // proxmoxOption parses "first,key=value,..." and returns the first item and the value of key.

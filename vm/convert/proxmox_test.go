@@ -78,3 +78,10 @@ func TestProxmoxVolumeOnABlockDevice(t *testing.T) {
 		t.Error("a write during the import goes unnoticed")
 	}
 }
+
+func TestProxmoxDeviceOptions(t *testing.T) {
+	g, err := ParseVMDescription("1.conf", []byte("cores: 1\ntemplate: yes\nscsi0: size=1G,volume=ssd:d,serial=7\nnet0: virtio=52:54:00:00:00:01,mtu=9000"))
+	if err != nil || !g.IsTemplate || g.Disks[0].File != "d" || fmt.Sprint(g.OmittedFeatures) != `[the setting "mtu" of net0 the setting "serial" of scsi0]` {
+		t.Errorf("got %+v, %v", g, err)
+	}
+}

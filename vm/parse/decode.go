@@ -227,6 +227,9 @@ const maxListedFields = 10
 func suggestField(key string, typ, top reflect.Type) string {
 	var similar, elsewhere []string
 	for name := range yamlFields(typ) {
+		if strings.EqualFold(key, name) {
+			return fmt.Sprintf("; did you mean %q?", name)
+		}
 		if DifferByTypo(key, name) {
 			similar = append(similar, fmt.Sprintf("%q", name))
 		}

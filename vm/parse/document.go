@@ -28,6 +28,9 @@ type Document struct {
 func Documents(data []byte) iter.Seq2[Document, error] {
 	return func(yield func(Document, error) bool) {
 		for linesBefore, source := range splitAtMarkers(NormalizeText(data)) {
+			if bom := []byte("\ufeff"); bytes.HasPrefix(bytes.TrimSpace(source), bom) { // the file was concatenated
+				source = bytes.Replace(source, bom, nil, 1)
+			}
 			trees := yamlTrees
 			if isJSON(source) { // the YAML parser rejects some of JSON's escapes and characters
 				trees = jsonTrees
@@ -157,6 +160,8 @@ func yamlTrees(source []byte) iter.Seq2[*yaml.Node, error] {
 	}
 }
 
+var standardTags = strings.Fields("!!str !!int !!float !!bool !!null !!map !!seq !!merge !!binary !!timestamp")
+
 // expander copies a tree without its aliases and merge keys, and enforces the limits on the result.
 type expander struct{ values, size int }
 
@@ -170,6 +175,8 @@ func (e *expander) expand(node *yaml.Node, linesBefore, depth int) (*yaml.Node, 
 		return nil, problemAt(node, "values are nested more than %d levels deep, or an alias contains itself", maxDepth)
 	case e.values > maxValues || e.size > maxExpanded:
 		return nil, problemAt(node, "aliases expand the document to more than %d values or 2 MiB", maxValues)
+	case node.Style&yaml.TaggedStyle != 0 && !slices.Contains(standardTags, node.ShortTag()): // not quoted, because it may be a password
+		return nil, problemAt(node, "YAML tags such as !secret and !include are not supported; quote a value that begins with !")
 	case node.Kind == yaml.SequenceNode && len(node.Content) > maxItems:
 		return nil, problemAt(node, "a list has more than %d items", maxItems)
 	case node.Kind == yaml.MappingNode:

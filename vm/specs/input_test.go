@@ -9,9 +9,10 @@ import (
 
 func TestSpecIsReadAsItWasMeant(t *testing.T) {
 	for written, meant := range map[string]string{
-		`nics: [{vlan: 010}, {vlan: "0100"}, {vlan: 09}]`:              "nics: [{vlan: 10}, {vlan: 100}, {vlan: 9}]",
-		"{cpus: 2.0, limits: {cpu: 010}, memory: 010M}":                "{cpus: 2, limits: {cpu: 10}, memory: 10M}",
-		"{\n\t\"description\": \"\\ud83d\\uded2 1\\/2 \u2028\"\n}":     `description: "🛒 1/2 \u2028"`,
+		`nics: [{vlan: 010}, {vlan: "0100"}, {vlan: 09}]`:          "nics: [{vlan: 10}, {vlan: 100}, {vlan: 9}]",
+		"{cpus: 2.0, limits: {cpu: 010}, memory: 010M}":            "{cpus: 2, limits: {cpu: 10}, memory: 10M}",
+		"{\n\t\"description\": \"\\ud83d\\uded2 1\\/2 \u2028\"\n}": `description: "🛒 1/2 \u2028"`,
+		"---\n\ufeffname: a":                                           "name: a",
 		"%YAML 1.2\n--- # till\nname: a\n...\n---\n":                   "name: a",
 		"<<: [{recovery: {settle_seconds: 2m}, cpus: 3}, {cpus: 4}]\n": "{recovery: {settle_seconds: 120}, cpus: 3}",
 		"{description: &n 010, cpus: *n, <<: {cpus: 1}}":               "{description: '010', cpus: 10}",
@@ -22,6 +23,7 @@ func TestSpecIsReadAsItWasMeant(t *testing.T) {
 		}
 	}
 	for written, refusal := range map[string]string{
+		"cloud_init: {password: !secret till}": "tags such as", "Memory: 1G": `mean "memory"`,
 		"cpus: 1.5": `cpus: "1.5" is not a whole`, "cpus: 0x10": `cpus: "0x10"`, "cpus: 1_0": `cpus: "1_0"`, "cpus: 1e30": "too large",
 		"limits: {cpu: .nan}": `cpu: ".nan"`, "<<: {protecton: {level: resume}}": `unknown field "protecton"`, "<<: {cpus: 0}": "more than 0",
 		"{\"name\": \"a\"}\n{\"name\": \"b\"}": "line 2: a second", "# a\n---\n{\"name\": \"a\",\n\"name\": \"b\"}": "line 4: mapping key",
