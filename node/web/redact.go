@@ -27,7 +27,7 @@ type redactor struct {
 var adminEvents = []string{"account-changed", "login", "login-failed", "backup-place-added", "backup-place-removed"}
 
 // proseKeys are the keys of the values that may quote an error.
-var proseKeys = []string{"message", "hint", "text", "reason", "summary", "warnings", "error", "problem", "failed"}
+var proseKeys = []string{"message", "hint", "text", "reason", "summary", "warnings", "error", "problem", "failed", "failure", "broken", "away"}
 
 const hiddenDetails = "only an admin can read the details"
 
@@ -58,8 +58,12 @@ func (r redactor) filter(key string, value any) any {
 		if _, isEvent := v["sequence"].(json.Number); isEvent && v["severity"] != nil {
 			r.redactEvent(v)
 		}
-		for key, child := range v {
-			v[key] = r.filter(key, child)
+		for name, child := range v {
+			if key == "away" { // errors, by the name of their target
+				v[name] = r.filter(key, child)
+			} else {
+				v[name] = r.filter(name, child)
+			}
 		}
 	}
 	return value

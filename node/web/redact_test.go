@@ -23,7 +23,7 @@ func TestEventsHideWhatARoleMayNotRead(t *testing.T) {
 		`{"sequence": 2, "severity": "info", "kind": "account-changed", "message": "secret has the role admin"}`,
 	}
 	for _, response := range []string{strings.Join(events, "\n"), `{"history": [` + strings.Join(events, ",") + "]}"} {
-		s := newSite(t, respondWith(response+`{"error": {"message": "open /mnt/secret/index"}}`))
+		s := newSite(t, respondWith(response+`{"error": {"message": "open /mnt/secret/index"}, "away": {"nas": "/mnt/secret is empty"}}`))
 		s.BackupLocations = func() []string { return []string{"/mnt/secret"} }
 		for _, role := range []api.AccountRole{api.Look, api.Operate, api.Administer} {
 			got, _ := s.want(http.StatusOK, "GET /v1/events", "", s.token(role))
