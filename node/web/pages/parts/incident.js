@@ -6,7 +6,7 @@ import { Alarms } from './alarms.js';
 import { List } from './bits.js';
 import { t } from '../words.js';
 
-const links = (guests, withHost) => guests.length > 0 && guests.map((guest, i) => html`${i > 0 && ', '}<span class="whole">
+export const links = (guests, withHost) => guests.length > 0 && guests.map((guest, i) => html`${i > 0 && ', '}<span class="whole">
   <a href=${to('guests', guest.name)}>${guest.name}</a>${withHost && ` ${t.on(guest.owner)}`}</span>`);
 
 export function Incident({ host, down, moved, exposed, voteless, reprotectIn, alarms }) {

@@ -114,7 +114,7 @@ function HostCard({ host, status, self, alarms, load, moves, outlooks, plug }) {
   const notes = [replicas.length && t.replicasHere(replicas), status.cluster.etcd?.members.includes(host.name) && t.etcdMember].filter(Boolean);
   return html`<div class="ground card ${host.reachable ? '' : 'silent'} ${plug.pulled === host.name ? 'pulled' : ''}">
     <${Host} side="" ...${{ host, self, load, alarms, plug }} />
-    ${status.vms.filter(guest => guest.owner === host.name).map(guest => html`<${Resident} key=${guest.uuid} guest=${guest}
+    ${status.vms.filter(guest => guest.owner === host.name).sort((a, b) => !a.run - !b.run).map(guest => html`<${Resident} key=${guest.uuid} guest=${guest}
       move=${moves.find(job => job.moves === guest.name)} outlook=${outlooks?.find(one => one.vm === guest.name)} />`)}
     <p class="quiet holds">${notes.join(' · ')}</p>
   </div>`;

@@ -7,6 +7,7 @@ import { Badge, Check, Code, Field, List } from '../parts/bits.js';
 import { ask } from '../parts/dialog.js';
 import { Images } from '../parts/images.js';
 import { Card, choices, Item, operate, useList } from '../parts/operate.js';
+import { links } from '../parts/incident.js';
 import { t } from '../words.js';
 
 const setMaintenance = (node, on) => operate({
@@ -27,7 +28,7 @@ function Host({ host, pair, may }) {
     <${List} rows=${[
       [t.state, html`<${Badge} tone=${!host.reachable ? 'bad' : drained ? 'warn' : 'good'}>${!host.reachable ? t.silent : drained ? t.maintenance : t.up}<//>`],
       [t.addresses, (host.paths?.map(path => path.addr) ?? [host.addr]).join(', ')],
-      [t.guests, pair.status.vms.filter(guest => guest.owner === host.name).map(guest => guest.name).join(', ')],
+      [t.guests, links(pair.status.vms.filter(guest => guest.owner === host.name))],
       [t.machine, host.cpus && t.size(host.cpus, bytes(host.memory_bytes))], ['vmctl', about.version], ['QEMU', about.qemu],
       [t.certificate, about.console && t.ends(moment(about.console.certificate_expires))],
     ]} />
