@@ -35,8 +35,8 @@ func ISOPathIn(dir string, d specs.Drive) string {
 	return path
 }
 
-// checkISO verifies that path is a complete CD or DVD image and returns its size in bytes.
-func checkISO(path string) (size int64, err error) {
+// CheckISO verifies that path is a complete CD or DVD image and returns its size in bytes.
+func CheckISO(path string) (size int64, err error) {
 	info, err := os.Stat(path) // stat before opening, because opening a FIFO would block
 	if err != nil {
 		return 0, err
@@ -72,7 +72,7 @@ func CopyISOTo(ctx context.Context, dir string, d specs.Drive) error {
 	if d.Image == "" || ISOPathIn(dir, d) != "" {
 		return nil
 	}
-	size, err := checkISO(d.Image)
+	size, err := CheckISO(d.Image)
 	if err != nil {
 		return err
 	}

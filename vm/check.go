@@ -29,7 +29,7 @@ func checkFiles(s specs.Spec, f *specs.Problems) {
 	checkFile(f, "kernel", s.Kernel)
 	checkFile(f, "initrd", s.Initrd)
 	for _, d := range s.CDROMs {
-		if _, err := checkISO(d.Image); d.Image != "" && err != nil {
+		if _, err := CheckISO(d.Image); d.Image != "" && err != nil {
 			f.Add("cdrom: %v", err)
 		}
 	}

@@ -101,7 +101,7 @@ func TestCheckISO(t *testing.T) {
 		writeTestISO(t, "\x01CD001", 20): "", writeTestISO(t, "\x00BEA01", 0): "", writeTestISO(t, "\x01CD001", 300000): "is truncated",
 		writeTestISO(t, "<html>", 0): "not a CD or DVD image", t.TempDir(): "not a file", "/nowhere.iso": "no such file",
 	} {
-		if _, err := checkISO(path); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		if _, err := CheckISO(path); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"os"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"vmctl/vm/guard"
@@ -38,21 +39,63 @@ func withDefaultNICFilter(n specs.NIC) specs.NIC {
 	return n
 }
 
-// InheritNICSettings returns newSpec with unset NIC settings filled in. A NIC that replaces the one
-// at the same index in oldSpec inherits its slot, removability and filter. An added NIC gets the
-// default filter if the guest has hotplug.
+// NICPredecessors returns the former index of each NIC of an edited list, or -1. If the list's length has changed, a NIC is
+// recognized by its MAC address, or else by its network. The others replace the NIC at their index.
+func NICPredecessors(old, edited []specs.NIC) []int {
+	former := slices.Repeat([]int{-1}, len(edited))
+	pair := func(isSame func(i, j int) bool) {
+		for i := range edited {
+			for j := range old {
+				if former[i] < 0 && !slices.Contains(former, j) && isSame(i, j) {
+					former[i] = j
+				}
+			}
+		}
+	}
+	if len(old) != len(edited) {
+		network := func(n specs.NIC) [3]any { return [3]any{cmp.Or(n.Network, n.Bridge), n.Tap, n.VLAN} }
+		pair(func(i, j int) bool { return edited[i].MAC != "" && strings.EqualFold(edited[i].MAC, old[j].MAC) })
+		pair(func(i, j int) bool { return edited[i].MAC == "" && network(edited[i]) == network(old[j]) })
+	}
+	pair(func(i, j int) bool { return i == j })
+	return former
+}
+
+// keepSlotsAndMACs lets NICs that have moved in their list stay the same devices for the guest.
+func keepSlotsAndMACs(old, edited []specs.NIC, former []int) {
+	for i, j := range former {
+		if n := &edited[i]; j >= 0 {
+			n.MAC, n.Slot = cmp.Or(n.MAC, old[j].MAC), cmp.Or(n.Slot, old[j].Slot, j+1)
+		}
+	}
+	for i := range edited {
+		for slot := 1; edited[i].Slot == 0; slot++ {
+			if !slices.ContainsFunc(edited, func(n specs.NIC) bool { return n.Slot == slot }) {
+				edited[i].Slot = slot
+			}
+		}
+	}
+}
+
+// InheritNICSettings returns newSpec with unset NIC settings filled in. A NIC inherits the slot, removability and filter of its
+// predecessor in oldSpec. An added NIC gets the default filter if the guest has hotplug.
 func InheritNICSettings(oldSpec, newSpec specs.Spec) specs.Spec {
 	if reflect.DeepEqual(oldSpec.NICs, newSpec.NICs) {
 		return newSpec
 	}
 	newSpec.NICs = slices.Clone(newSpec.NICs)
-	for i := range newSpec.NICs {
+	former := NICPredecessors(oldSpec.NICs, newSpec.NICs)
+	if len(newSpec.NICs) != len(oldSpec.NICs) {
+		keepSlotsAndMACs(oldSpec.NICs, newSpec.NICs, former)
+		newSpec = specs.EditNICs(newSpec, -1) // omits the default slots
+	}
+	for i, j := range former {
 		switch n := &newSpec.NICs[i]; {
 		case n.Bridge+n.Network == "":
-		case i < len(oldSpec.NICs) && oldSpec.NICs[i].Type == specs.NICBridge:
-			old := oldSpec.NICs[i]
+		case j >= 0 && oldSpec.NICs[j].Type == specs.NICBridge:
+			old := oldSpec.NICs[j]
 			n.Filter, n.Removable = cmp.Or(n.Filter, old.Filter), n.Removable || old.Removable && newSpec.HasHotplug()
-			if len(newSpec.NICs) <= len(oldSpec.NICs) {
+			if len(newSpec.NICs) == len(oldSpec.NICs) {
 				n.Slot = cmp.Or(n.Slot, old.Slot)
 			}
 		case newSpec.HasHotplug():

@@ -267,7 +267,9 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 	}
 	diskChanges, addedDisks := p.diskChanges(ctx, d, v, *unchanged.Current, pendingDisks)
 	changes := append(p.specChanges(ctx, d, patch, unchanged, whole, stops), diskChanges...)
-	if whole.Spec.Disks = append(whole.Spec.Disks, addedDisks...); len(addedDisks) > 0 {
+	pendingDisks = slices.DeleteFunc(pendingDisks, func(disk specs.Disk) bool { return specs.Spec{Disks: addedDisks}.HasDisk(disk.Name) })
+	unasked := p.unaskedPendingChanges(d.Header, patch, unchanged, whole.Spec, pendingDisks)
+	if whole.Spec.Disks = slices.Concat(whole.Spec.Disks, addedDisks, pendingDisks); len(addedDisks) > 0 {
 		p.checkDiskCount(d.Header, whole.Spec)
 	}
 	restart, whileStopped := Change{Action: NeedsRestart}, []step{p.act(v.UUID, api.Stop)}
@@ -290,6 +292,7 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 		if why := whole.RestartBlocker(p.agent.Force); why != "" {
 			p.refuse(d.Header, "it would not start again: %s", why)
 		}
+		restart.Differences = append(restart.Differences, unasked...)
 		restart.Action, restart.run = Restart, func(ctx context.Context) ([]string, error) {
 			if err := p.checkRestart(ctx, v.UUID, patch); err != nil {
 				return nil, err
@@ -307,7 +310,7 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 	if starts && whole.CannotStart != "" {
 		p.refuse(d.Header, "it cannot start: %s", whole.CannotStart)
 	} else if starts {
-		p.add(d.Header, Change{Action: Start, run: p.act(v.UUID, api.Start)})
+		p.add(d.Header, Change{Action: Start, Differences: unasked, run: p.act(v.UUID, api.Start)})
 	}
 	if d.State == stateRunning && v.State == string(vm.StatePaused) && !(p.Restart && restart.Reason != "") {
 		p.warn(d.Header, "it stays paused; `vmctl vm unpause %s` resumes it", d.Name)
@@ -326,17 +329,7 @@ func (p *planner) specChanges(ctx context.Context, d *guestDocument, patch field
 		changes = append(changes, Change{Differences: specs.Differences(current, live), run: p.change(uuid, livePatch)})
 		current = live
 	}
-	if unchanged.Next != nil {
-		pending := specs.ChangedKeys(unchanged.Spec, *unchanged.Next)
-		managed := slices.DeleteFunc(slices.Clone(pending), func(key string) bool { return patch[key] == nil })
-		if p.Pending {
-			current = current.WithKeysOf(*unchanged.Next, managed...)
-		}
-		if others := specs.Differences(whole.Spec, whole.Spec.WithKeysOf(*unchanged.Next, pending...)); len(others) > 0 && (!p.Pending || len(managed) < len(pending)) {
-			p.warn(d.Header, "it has pending changes that the file does not ask for; see `vmctl vm show %s`", d.Name)
-		}
-	}
-	last := Change{Differences: specs.Differences(current, whole.Spec), Reason: whole.NeedsRestart, run: p.change(uuid, patch)}
+	last := Change{Differences: p.differencesWithPending(patch, unchanged, current, whole.Spec), Reason: whole.NeedsRestart, run: p.change(uuid, patch)}
 	if p.Pending && last.Reason != "" && len(last.Differences) > 0 && !stops && !p.agent.Force && whole.CannotRestart != "" {
 		p.refuse(d.Header, "it would not start again: %s", whole.CannotRestart)
 	}
@@ -382,7 +375,12 @@ func (p *planner) livePart(ctx context.Context, uuid string, patch fields, curre
 			if _, taken := live[key]; taken {
 				continue
 			}
-			candidate := overlay(live, fields{key: patch[key]})
+			candidate := overlay(live, nil)
+			for _, key := range specs.CoupledKeys(key) {
+				if value, isGiven := patch[key]; isGiven {
+					candidate[key] = value
+				}
+			}
 			if preview, err := p.agent.Preview(ctx, uuid, candidate); err == nil && preview.NeedsRestart == "" {
 				live, current = candidate, preview.Spec
 			}

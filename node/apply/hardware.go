@@ -121,7 +121,9 @@ func mergeDevices(existing, wanted []fields) []fields {
 }
 
 // diskChanges adds and enlarges disks. A change has a Reason if it needs a restart. pending are the disks that the next start adds.
-func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, current specs.Spec, pending []specs.Disk) (changes []Change, added []specs.Disk) {
+func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, current specs.Spec,
+	pending []specs.Disk,
+) (changes []Change, added []specs.Disk) {
 	listed, documented := map[string]bool{}, objects(d.fields["disks"])
 	known := slices.Concat(current.Disks, pending)
 	matches, ok := matchDisks(known, d.Disks)
@@ -141,7 +143,7 @@ func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, c
 		}
 		listed[name], wanted.Name = true, name
 		if at == isNew || at >= len(current.Disks) {
-			if added = append(added, wanted); at == isNew || !p.Pending || wanted.Size != known[at].Size {
+			if added = append(added, wanted); at == isNew || !p.Pending || wanted.Size != known[at].Size || diskDistance(wanted, known[at]) > 0 {
 				changes = append(changes, p.newDisk(ctx, d, v, current, overlay(documented[i], fields{"name": name})))
 			}
 			continue

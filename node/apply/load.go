@@ -213,7 +213,7 @@ func (d *Desired) addDocument(file string, document parse.Document) error {
 	kind := cmp.Or(document.Field("kind").Root().Value, kindGuest)
 	hints := specs.SpecErrorHints()
 	for _, name := range []string{"guestDocument", "poolDocument", "deviceDocument", "Target", "scheduleDocument"} {
-		hints.StructNames[name], hints.ExpectedValueByType["apply."+name] = "a "+kind, "a mapping (name: NAME and so on)"
+		hints.StructNames[name], hints.ExpectedValueByType["apply."+name] = strings.Replace("a "+kind, "a defaults", "defaults", 1), "a mapping (name: NAME and so on)"
 	}
 	hints.StructNames["Policy"], hints.ExpectedValueByType["schedule.Policy"] = "keep", "a mapping (daily: 7 and so on)"
 	var h *Header

@@ -3,7 +3,9 @@ package apply
 import (
 	"cmp"
 	"net"
+	"net/url"
 	"path/filepath"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -17,10 +19,14 @@ const (
 	isUnmatched = -2
 )
 
+// contradicts is the distance of an entry that does not describe an item as it is. Any other distance counts the item's settings
+// that the entry leaves out.
+const contradicts = 9
+
 // matchUnnamed decides which of the candidates, the guest's unclaimed disks or NICs, each unmatched entry of a file
-// stands for. An entry that describes an item as it is stands for that item. Positions count only while no entry seems
+// stands for. An item belongs to the closest entry that describes it. Positions count only while no entry seems
 // to have been added, removed or moved. Otherwise an edit could mean several things, and the result is false.
-func matchUnnamed(matches, candidates []int, describes func(entry, item int) bool) (ok bool) {
+func matchUnnamed[T any](wanted []T, matches, candidates []int, distance func(entry, item int) int) (ok bool) {
 	var entries []int
 	for entry, item := range matches {
 		if item == isUnmatched {
@@ -29,17 +35,26 @@ func matchUnnamed(matches, candidates []int, describes func(entry, item int) boo
 	}
 	candidates = slices.DeleteFunc(slices.Clone(candidates), func(item int) bool { return slices.Contains(matches, item) })
 	entryOf := map[int]int{}
-	for i := range min(len(entries), len(candidates)) {
-		if describes(entries[i], candidates[i]) {
-			matches[entries[i]], entryOf[candidates[i]] = candidates[i], entries[i]
+	pairWithin := func(limit, entry, item int) {
+		if _, isTaken := entryOf[item]; !isTaken && matches[entry] == isNew && distance(entry, item) <= limit {
+			matches[entry], entryOf[item] = item, entry
 		}
 	}
-	atTheirPositions := len(entryOf)
+	for limit := range contradicts {
+		for i := range min(len(entries), len(candidates)) {
+			pairWithin(limit, entries[i], candidates[i])
+		}
+		for _, entry := range entries {
+			for _, item := range candidates {
+				pairWithin(limit, entry, item)
+			}
+		}
+	}
 	// An entry may describe several items, so it yields its item if it can take another.
 	var claim func(entry int, tried map[int]bool) bool
 	claim = func(entry int, tried map[int]bool) bool {
 		for _, item := range candidates {
-			if tried[item] || !describes(entry, item) {
+			if tried[item] || distance(entry, item) == contradicts {
 				continue
 			}
 			tried[item] = true
@@ -56,15 +71,26 @@ func matchUnnamed(matches, candidates []int, describes func(entry, item int) boo
 		}
 	}
 	if len(entryOf) == min(len(entries), len(candidates)) {
+		for item, holder := range entryOf {
+			if slices.ContainsFunc(entries, func(rival int) bool {
+				return matches[rival] == isNew && distance(rival, item) <= distance(holder, item) && !reflect.DeepEqual(wanted[rival], wanted[holder])
+			}) {
+				return false
+			}
+		}
 		return true
 	}
-	if len(entries) != len(candidates) || len(entryOf) > atTheirPositions {
-		return false
-	}
 	for i, entry := range entries {
+		if len(entries) != len(candidates) || matches[entry] != isNew && matches[entry] != candidates[i] {
+			return false
+		}
 		matches[entry] = candidates[i]
 	}
 	return true
+}
+
+func countTrue(conditions ...bool) int {
+	return len(indexesOf(conditions, func(holds bool) bool { return holds }))
 }
 
 func indexesOf[T any](list []T, selects func(T) bool) (indexes []int) {
@@ -93,10 +119,14 @@ func matchNICs(existing, wanted []fields) (matches []int, ok bool) {
 		}
 		matches = append(matches, match)
 	}
-	return matches, matchUnnamed(matches, indexesOf(existing, func(fields) bool { return true }), func(entry, item int) bool {
-		return !slices.ContainsFunc(specs.Differences(existing[item], overlay(existing[item], wanted[entry])), func(d Difference) bool {
+	return matches, matchUnnamed(wanted, matches, indexesOf(existing, func(fields) bool { return true }), func(entry, item int) int {
+		if slices.ContainsFunc(specs.Differences(existing[item], overlay(existing[item], wanted[entry])), func(d Difference) bool {
 			return d.From != "" || !slices.Contains([]string{"0", "false", specs.ModelVirtio, specs.FilterOff}, d.To) // a spec omits these defaults
-		})
+		}) {
+			return contradicts
+		}
+		omits := func(key string) bool { return existing[item][key] != nil && wanted[entry][key] == nil }
+		return len(indexesOf([]string{"bridge", "network", "tap", "vlan", "model", "forward", "ip"}, omits))
 	})
 }
 
@@ -124,10 +154,34 @@ func matchDisks(existing, wanted []specs.Disk) (matches []int, ok bool) {
 			matches[entry] = items[0]
 		}
 	}
-	return matches, matchUnnamed(matches, candidates, func(entry, item int) bool {
-		d, other := wanted[entry], existing[item]
-		return cmp.Or(d.Size, other.Size) == other.Size && (d.Image == "" || other.Image != "") && !differsInStorage(d, other)
+	unnamed := indexesOf(matches, func(item int) bool { return item == isUnmatched })
+	if !matchUnnamed(wanted, matches, candidates, func(entry, item int) int { return diskDistance(wanted[entry], existing[item]) }) {
+		return nil, false
+	}
+	// The file's order need not be the guest's. Disks that overtake each other while both grow may thus be mistaken for each other.
+	grown := slices.DeleteFunc(unnamed, func(entry int) bool {
+		return matches[entry] == isNew || wanted[entry].Size <= existing[matches[entry]].Size
 	})
+	return matches, !slices.ContainsFunc(grown, func(a int) bool {
+		return slices.ContainsFunc(grown, func(b int) bool {
+			return existing[matches[a]].Size < existing[matches[b]].Size && wanted[a].Size > wanted[b].Size
+		})
+	})
+}
+
+func diskDistance(d, existing specs.Disk) int {
+	if cmp.Or(d.Size, existing.Size) != existing.Size || d.Image != "" && existing.Image == "" || differsInStorage(d, existing) {
+		return contradicts
+	}
+	return countTrue(!hasImageOf(d, existing), d.Pool != existing.Pool, d.ReplicaPool != existing.ReplicaPool, d.Preallocate != existing.Preallocate,
+		cmp.Or(d.Bus, specs.BusVirtio) != cmp.Or(existing.Bus, specs.BusVirtio), cmp.Or(d.Format, specs.FormatRaw) != cmp.Or(existing.Format, specs.FormatRaw))
+}
+
+func hasImageOf(entry, existing specs.Disk) bool {
+	if link, err := url.Parse(entry.Image); err == nil && isURL(entry.Image) { // a download keeps only the file's name
+		return strings.Contains(filepath.Base(existing.Image), strings.TrimSuffix(filepath.Base(link.Path), filepath.Ext(link.Path)))
+	}
+	return filepath.Clean(entry.Image) == filepath.Clean(existing.Image)
 }
 
 // differsInStorage reports whether an entry asks for another bus, pool or format than its disk has.

@@ -89,3 +89,21 @@ func TestReadingIsLinear(t *testing.T) {
 		t.Errorf("30 guests allocate %d bytes, and 300 allocate %d", small, large)
 	}
 }
+
+func TestPlainerEntryDoesNotTakeAnothersItem(t *testing.T) {
+	before := siteSpecs["old-id"]
+	t.Cleanup(func() { siteSpecs["old-id"] = before })
+	const downloaded = `"disks": [{"name": "disk0", "image": "/images/os.img"}]`
+	for _, c := range [][3]string{
+		{`"nics": [{"bridge": "br0", "vlan": 20}]`, "nics: [{bridge: br0}, {bridge: br0, vlan: 20}]", "old nics.1.bridge=>br0]"},
+		{`"disks": [{"name": "disk0", "size": "8M", "pool": "fast"}]`, "disks: [{size: 8M}, {size: 8M, pool: fast}]", "=>disk1 disks.disk1.size"},
+		{downloaded, "disks: [{image: 'https://a.invalid/data.img'}, {image: 'https://a.invalid/os.img'}]", "data.img"},
+		{downloaded, "disks: [{image: 'https://a.invalid/1/os.img'}, {image: 'https://a.invalid/2/os.img'}]", "unclear"},
+		{`"disks": [{"name": "disk0", "size": "20M"}, {"name": "disk1", "size": "5M"}]`, "disks: [{size: 25M}, {size: 100M}]", "unclear"},
+	} {
+		siteSpecs["old-id"] = `{"name": "old", ` + c[0] + "}"
+		if got := fmt.Sprint((&site{t: t}).planText("name: old\n" + c[1])); !strings.Contains(got, c[2]) {
+			t.Errorf("%s: got %s, want %s", c[1], got, c[2])
+		}
+	}
+}

@@ -90,13 +90,23 @@ func addDiskBusFields(c *cli.Context, guest string, fields map[string]any) error
 }
 
 // fetchSpec gets a guest's current spec from the agent. A command that changes one disk or CD drive
-// needs the spec, because it must send the whole list back.
+// needs the spec, because it must send the whole list back. With --pending, the lists include their pending changes.
 func fetchSpec(c *cli.Context, guest string) (spec specs.Spec, err error) {
 	agent := agentClient(c)
 	defer agent.Close()
 	v, err := agent.VM(c.Context, guest)
 	if err != nil {
 		return spec, err
+	}
+	if c.Bool("pending") && len(v.Pending) > 0 {
+		preview, err := agent.Preview(c.Context, guest, map[string]any{})
+		if err != nil {
+			return spec, err
+		}
+		if next := preview.Next; next != nil {
+			next.Disks = next.Disks[:len(preview.Current.Disks)] // a patch cannot add disks
+			return *next, nil
+		}
 	}
 	return decodeSpec(v)
 }

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"reflect"
+	"strings"
 	"time"
 
 	"vmctl/node/events"
@@ -71,10 +72,19 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 			return fmt.Errorf("restore %s: %w", g.Name(), err)
 		}
 	}
+	var replaced []string
 	err := g.UpdateRecord(func(r *records.Guest) {
+		before, pending := r.Spec, r.Pending
 		r.Spec, r.Paused, r.Snapshots = records.WithSettingsOf(restore.Spec, r.Spec), nil, restore.From
+		if r.Pending, replaced = pending.After(before, r.Spec); len(r.Pending.Disks()) < len(pending.Disks()) {
+			replaced = append(replaced, "disks")
+		}
 		r.Operations = r.Operations.WithCommitted(operation.Restore)
 	})
+	if err == nil && len(replaced) > 0 {
+		text := fmt.Sprintf("snapshot %s of %s replaces the pending changes of its %s", restore.Name, g.Name(), strings.Join(replaced, " and "))
+		g.host.Journal.Record(events.Warning, "guest-changed", g.Name(), text)
+	}
 	if err == nil {
 		err = g.UpdateLocalState(func(p *records.LocalState) {
 			restore.SwitchToRestoredDisks(p)

@@ -73,7 +73,11 @@ func (s *Primary) setReplicaDisks(ctx context.Context, sizes []records.DiskSize,
 
 // storeHardware stores a spec, apart from its protection, which must change together with the lease record.
 func (s *Primary) storeHardware(spec specs.Spec) error {
-	return s.guest.UpdateRecord(func(r *records.Guest) { spec.Protection = r.Spec.Protection; r.Spec = spec })
+	return s.guest.UpdateRecord(func(r *records.Guest) {
+		spec.Protection = r.Spec.Protection
+		r.Spec = spec
+		r.Pending, _ = r.Pending.After(spec, spec) // a disk that was pending exists now
+	})
 }
 
 // ChangeStoppedDisks prepares the replica of a stopped guest for newSpec, which adds or removes a disk. It marks the replica

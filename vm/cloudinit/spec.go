@@ -119,6 +119,24 @@ func (c *CloudInit) WithPasswordHashOf(previous *CloudInit) *CloudInit {
 	return c
 }
 
+// ForNICs returns the configuration for an edited list of NICs. predecessors has the former index of each, or -1.
+func (c *CloudInit) ForNICs(predecessors []int) *CloudInit {
+	if c == nil {
+		return nil
+	}
+	edited := c.Clone()
+	edited.IP = nil
+	for i, former := range predecessors {
+		if former >= 0 && former < len(c.IP) {
+			edited.IP = append(append(edited.IP, make([]string, i-len(edited.IP))...), c.IP[former])
+		}
+	}
+	if slices.Equal(edited.IP, c.IP) {
+		return c
+	}
+	return edited.dropUnreachable()
+}
+
 // dropUnreachable removes from c the gateways and DNS servers that its addresses cannot reach, and returns c.
 func (c *CloudInit) dropUnreachable() *CloudInit {
 	var nets []netip.Prefix

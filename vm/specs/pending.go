@@ -1,6 +1,7 @@
 package specs
 
 import (
+	"cmp"
 	"reflect"
 	"slices"
 	"strconv"
@@ -12,6 +13,8 @@ type Pending struct {
 	Keys     []string `msgpack:"keys,omitempty"`      // the top-level keys of the spec that change
 	Values   Spec     `msgpack:"values"`              // their new values
 	NewDisks []Disk   `msgpack:"new_disks,omitempty"` // each has a name
+	// FileNodes has the node on which each of Files was named. On another node, the same path is another file.
+	FileNodes map[string]string `msgpack:"file_nodes,omitempty"`
 }
 
 // NewPending returns the changes that lead from current to next, or nil if there are none.
@@ -20,7 +23,7 @@ func NewPending(current, next Spec, newDisks []Disk) *Pending {
 	if len(keys)+len(newDisks) == 0 {
 		return nil
 	}
-	return &Pending{keys, Spec{}.WithKeysOf(next, keys...), newDisks}
+	return &Pending{Keys: keys, Values: Spec{}.WithKeysOf(next, keys...), NewDisks: newDisks}
 }
 
 // AppliedTo returns s with the changes, except for the new disks.
@@ -47,21 +50,75 @@ func (p *Pending) Disks() []Disk {
 	return p.NewDisks
 }
 
-// After returns what is still pending once the spec has changed directly. That change is the later wish, so it
-// replaces the pending value of each key that it touches. dropped lists those keys and disks.
-func (p *Pending) After(before, after Spec) (rest *Pending, dropped []string) {
+// NewCDs returns the images of the CDs that the guest has no copy of yet.
+func (p *Pending) NewCDs(current Spec) (paths []string) {
+	for _, d := range p.AppliedTo(current).CDROMs {
+		if d.Image != "" && !slices.Contains(current.CDROMs, d) {
+			paths = append(paths, d.Image)
+		}
+	}
+	return paths
+}
+
+// Files returns the host's files that the changes will read.
+func (p *Pending) Files(current Spec) []string {
+	paths := p.NewCDs(current)
+	for _, d := range p.Disks() {
+		if path := cmp.Or(d.Path, d.Image); path != "" {
+			paths = append(paths, path)
+		}
+	}
+	return paths
+}
+
+// NodeOf returns the node on which a file was named, or "" if the changes do not read it.
+func (p *Pending) NodeOf(path string) string {
+	if p == nil {
+		return ""
+	}
+	return p.FileNodes[path]
+}
+
+// After returns what is still pending once the spec has changed directly. That change is the later wish, so it replaces the
+// pending value of each key that it touches or overrides, and any new disk of the same name. dropped lists those keys.
+func (p *Pending) After(before, after Spec, overridden ...string) (rest *Pending, dropped []string) {
 	if p == nil {
 		return nil, nil
 	}
-	next, touched := p.AppliedTo(after), ChangedKeys(before, after)
-	for _, key := range ChangedKeys(after, next) {
-		if slices.Contains(touched, key) && key != "disks" {
-			dropped = append(dropped, key)
+	next := p.AppliedTo(after)
+	touched := slices.DeleteFunc(ChangedKeys(before, after), func(key string) bool { return key == "disks" })
+	dropped = keysCoupledTo(append(touched, overridden...), ChangedKeys(after, next))
+	disks := slices.DeleteFunc(slices.Clone(p.NewDisks), func(d Disk) bool { return after.HasDisk(d.Name) })
+	if rest = NewPending(after, next.WithKeysOf(after, dropped...), disks); rest != nil {
+		rest.FileNodes = p.FileNodes
+	}
+	return rest, dropped
+}
+
+// OverriddenKeys returns the pending keys that a patch replaces. It may do so with a value that the guest still has.
+func OverriddenKeys(current, next Spec, patch []byte) []string {
+	patched, err := PatchSpec(next, patch)
+	if err != nil {
+		return nil
+	}
+	return keysCoupledTo(ChangedKeys(next, patched), ChangedKeys(current, next))
+}
+
+// CoupledKeys returns a key, and those that must not take effect without it: addresses belong to their NICs, and a PCI card
+// decides the isolation.
+func CoupledKeys(key string) []string {
+	for _, keys := range [][]string{{"nics", "cloud_init"}, {"devices", "isolation"}} {
+		if slices.Contains(keys, key) {
+			return keys
 		}
 	}
-	next = next.WithKeysOf(after, dropped...)
-	disks := slices.DeleteFunc(slices.Clone(p.NewDisks), func(d Disk) bool { return after.HasDisk(d.Name) })
-	return NewPending(after, next, disks), dropped
+	return []string{key}
+}
+
+// keysCoupledTo returns the pending keys that are touched, or coupled to such a key.
+func keysCoupledTo(touched, pending []string) []string {
+	isHit := func(key string) bool { return slices.Contains(touched, key) && slices.Contains(pending, key) }
+	return slices.DeleteFunc(slices.Clone(pending), func(key string) bool { return !slices.ContainsFunc(CoupledKeys(key), isHit) })
 }
 
 // Describe lists the changes to current.

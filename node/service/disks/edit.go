@@ -57,8 +57,8 @@ func (e *Editor) AddDisk(ctx context.Context, guestName string, d specs.Disk, sk
 		}
 		d = e.storage.WithVolume(spec.Name, e.storage.WithRoundedSize(spec.UUID, d, source.Size))
 		if g.IsRunning() && disk.IsRBD(g.DiskFile(d).Path) && !g.Layout.CanOpenRBD() {
-			return guests.SpecChange{}, api.Errorf(api.Conflict,
-				"add a disk to %s: its QEMU has no access to Ceph, so it can get its first RBD disk only while it is stopped", spec.Name)
+			return guests.SpecChange{}, guests.NeedsRestartError{Refusal: api.Errorf(api.Conflict,
+				"add a disk to %s: its QEMU has no access to Ceph, so it can get its first RBD disk only while it is stopped", spec.Name)}
 		}
 		add := func(op *guest.Operation, spec specs.Spec, change func() error) ([]string, error) {
 			d := spec.Disks[len(spec.Disks)-1]
@@ -178,6 +178,9 @@ func (e *Editor) createDiskFile(ctx context.Context, g *guest.Guest, op *guest.O
 // RemoveDisk detaches a disk from a guest. The disk's file is deleted only if deleteFile is set and
 // the user did not supply the file (path=).
 func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, deleteFile bool) (api.VM, error) {
+	if g, err := e.OwnedGuest(guestName); err == nil && (specs.Spec{Disks: g.State().Record().Pending.Disks()}).HasDisk(diskName) {
+		return e.editor.DiscardPendingDisk(ctx, guestName, diskName)
+	}
 	return e.editor.Reconfigure(ctx, guestName, operation.RemoveDisk, false, func(g *guest.Guest) (guests.SpecChange, error) {
 		spec := g.Spec()
 		i := diskIndex(spec, diskName)

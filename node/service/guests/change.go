@@ -81,6 +81,9 @@ func (e *Editor) resolveDevices(g *guest.Guest, spec specs.Spec, unlock *func())
 func patchedSpec(g *guest.Guest, base specs.Spec, patch []byte) (specs.Spec, error) {
 	spec, err := specs.PatchSpec(base, patch)
 	spec.Disks = storage.StoredDisks(spec.Disks, storage.ShownSpec(g).Disks, g.Spec().Disks)
+	if alone, _ := specs.PatchSpec(specs.Spec{}, patch); len(spec.NICs) != len(base.NICs) && (alone.CloudInit == nil || alone.CloudInit.IP == nil) {
+		spec.CloudInit = spec.CloudInit.ForNICs(vm.NICPredecessors(base.NICs, spec.NICs))
+	}
 	return vm.InheritNICSettings(base, spec), err
 }
 
@@ -130,7 +133,7 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 		}
 		warnings = append(warnings, more...)
 	}
-	pending, replaced := pendingAfter(g.State().Record().Pending, old, spec, requested)
+	pending, replaced := e.pendingAfter(g.State().Record().Pending, old, spec, requested)
 	warnings = append(warnings, replaced...)
 	op.Plan(func(r *operation.Record) {
 		if r.Disk, r.ChangesCD = requested.Disk, !slices.Equal(old.CDROMs, spec.CDROMs); kind == operation.Change && records.HardwareDiffers(old, spec) {
@@ -320,11 +323,7 @@ func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, op *gu
 	if err := cmp.Or(op.Claim(ctx, "change", operation.Disks), g.RefuseIf(ctx, "change", guest.InTransition)); err != nil || m == nil {
 		return cmp.Or(err, g.RefuseIf(ctx, "add or remove a disk of", guest.DisksUnsettled))
 	}
-	why := vm.WhyChangeNeedsRestart(old, spec)
-	if g.Primary.Output.BlocksWhenUnprotected() && len(spec.NICs) > len(old.NICs) {
-		why = "with --degraded hold a NIC can be added only while it is stopped"
-	}
-	if why != "" {
+	if why := whyNeedsRestart(g, old, spec); why != "" {
 		otherwise := " Or store the change for its next start with --pending."
 		if len(spec.Disks) < len(old.Disks) || len(spec.NICs) < len(old.NICs) {
 			otherwise = ""
@@ -336,6 +335,14 @@ func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, op *gu
 			WithHint("Unpause it, or stop it.")))
 	}
 	return nil
+}
+
+// whyNeedsRestart returns why a running guest cannot take a change of its hardware, or "".
+func whyNeedsRestart(g *guest.Guest, old, spec specs.Spec) string {
+	if g.Primary.Output.BlocksWhenUnprotected() && len(spec.NICs) > len(old.NICs) {
+		return "with --degraded hold a NIC can be added only while it is stopped"
+	}
+	return vm.WhyChangeNeedsRestart(old, spec)
 }
 
 // AddNIC attaches a NIC to a guest.

@@ -46,16 +46,42 @@ func (p PendingChanges) AddNICOrDefer(ctx context.Context, guestName string, nic
 	})
 }
 
+// NeedsRestartError refuses a change that a stopped guest could take.
+type NeedsRestartError struct{ Refusal error }
+
+func (e NeedsRestartError) Error() string { return e.Refusal.Error() }
+func (e NeedsRestartError) Unwrap() error { return e.Refusal }
+
 // AddDiskOrDefer adds a disk now if it can be hot-plugged, and otherwise at the next start.
 func (p PendingChanges) AddDiskOrDefer(ctx context.Context, guestName string, d specs.Disk, force bool) (api.VM, error) {
 	if g, err := p.Editor.OwnedGuest(guestName); err != nil || !isActive(g) || g.Spec().HasHotplug() && d.Bus != specs.BusSATA {
-		return p.AddDisk(ctx, guestName, d, force)
+		if v, err := p.AddDisk(ctx, guestName, d, force); !errors.As(err, new(NeedsRestartError)) {
+			return v, err
+		}
 	}
 	return p.store(ctx, guestName, force, func(_ *guest.Guest, next *specs.Spec, disks *[]specs.Disk) error {
 		d.Name = cmp.Or(d.Name, next.FreeDiskName(*disks...))
-		*disks = append(slices.DeleteFunc(slices.Clone(*disks), func(other specs.Disk) bool { return other.Name == d.Name }), d)
+		*disks = append(withoutDisk(*disks, d.Name), d)
 		host := p.Editor.hardware.Host
-		return vm.Validate(specs.Spec{Name: next.Name, Memory: next.Memory, Disks: []specs.Disk{d}}.WithDefaults(host), host) // checks its files
+		diskOnly := specs.Spec{Name: next.Name, Memory: next.Memory, Disks: []specs.Disk{d}}.WithDefaults(host)
+		if err := vm.Validate(diskOnly, host); err != nil {
+			return err
+		}
+		_, err := vm.InspectSourceImages(ctx, diskOnly, host)
+		return err
+	})
+}
+
+func withoutDisk(disks []specs.Disk, name string) []specs.Disk {
+	return slices.DeleteFunc(slices.Clone(disks), func(d specs.Disk) bool { return d.Name == name })
+}
+
+// DiscardPendingDisk forgets a disk that the next start would have added.
+func (e *Editor) DiscardPendingDisk(ctx context.Context, guestName, diskName string) (api.VM, error) {
+	return e.Reconfigure(ctx, guestName, operation.Change, false, func(g *guest.Guest) (SpecChange, error) {
+		spec, pending := g.Spec(), g.State().Record().Pending
+		pending = specs.NewPending(spec, pending.AppliedTo(spec), withoutDisk(pending.Disks(), diskName))
+		return SpecChange{Spec: spec, replacesPending: true, pending: pending}, nil
 	})
 }
 
@@ -84,15 +110,21 @@ func (p PendingChanges) store(ctx context.Context, guestName string, force bool,
 		if next, err = e.resolveDevices(g, next, &unlock); err != nil {
 			return change, err
 		}
+		newCDs := specs.NewPending(old, next, nil).NewCDs(old)
 		if !isActive(g) {
-			return SpecChange{Spec: next, replacesPending: true, pending: specs.NewPending(next, next, disks)}, nil
+			return SpecChange{Spec: next, replacesPending: true, pending: specs.NewPending(next, next, disks)}, p.checkFilesAreHere(pending, newCDs...)
+		}
+		for _, image := range newCDs {
+			if _, err := vm.CheckISO(image); err != nil && pending.NodeOf(image) == "" {
+				return change, api.Errorf(api.Usage, "change the CD of %s: %v", old.Name, err)
+			}
 		}
 		host, _ := e.hardware.For(ctx, next)
 		host = e.hardware.WithPartner(host, g.ID)
 		if next, _, err = completeChange(old, next, host); err != nil {
 			return change, err
 		}
-		live := livePart(old, next, host)
+		live := livePart(g, old, next, host)
 		if change = (SpecChange{Spec: live, replacesPending: true, pending: specs.NewPending(live, next, disks)}); change.pending == nil {
 			return change, nil
 		}
@@ -104,12 +136,12 @@ func (p PendingChanges) store(ctx context.Context, guestName string, force bool,
 }
 
 // livePart returns old with those keys of next that a running guest can take.
-func livePart(old, next specs.Spec, host vm.Host) specs.Spec {
+func livePart(g *guest.Guest, old, next specs.Spec, host vm.Host) specs.Spec {
 	for live, hasGrown := old, true; ; hasGrown = false { // a key may be valid only together with a later one
 		for _, key := range specs.ChangedKeys(live, next) {
-			candidate := live.WithKeysOf(next, key)
+			candidate := live.WithKeysOf(next, specs.CoupledKeys(key)...)
 			complete, _, err := completeChange(old, candidate, host)
-			if err == nil && (!records.HardwareDiffers(old, complete) || vm.WhyChangeNeedsRestart(old, complete) == "") {
+			if err == nil && (!records.HardwareDiffers(old, complete) || whyNeedsRestart(g, old, complete) == "") {
 				live, hasGrown = candidate, true
 			}
 		}
@@ -142,51 +174,96 @@ func (p PendingChanges) checkStart(next specs.Spec, force bool) error {
 	return p.Creator.checkCouldStart(next)
 }
 
+func (p PendingChanges) checkFilesAreHere(pending *specs.Pending, paths ...string) error {
+	for _, path := range paths {
+		if node := pending.NodeOf(path); node != "" && node != p.Editor.Node {
+			return api.Errorf(api.Conflict, "a pending change reads %s on node %s; start the guest there, or discard that change", path, node)
+		}
+	}
+	return nil
+}
+
 // Act is like Power.Act, and makes the pending changes before a start. A change that fails stays pending, and does not keep the guest down.
 func (p PendingChanges) Act(ctx context.Context, guestName string, verb api.LifecycleOperation, options api.LifecycleOptions) (api.VM, error) {
+	g, err := p.Editor.OwnedGuest(guestName)
+	if err != nil || verb != api.Start || isActive(g) || g.State().Record().Pending == nil {
+		return p.Power.Act(ctx, guestName, verb, options)
+	}
 	var warnings []string
-	if g, err := p.Editor.OwnedGuest(guestName); err == nil && verb == api.Start && !isActive(g) && g.State().Record().Pending != nil {
-		if warnings, err = p.apply(ctx, g, options.Force); err != nil {
+	report := func(v api.VM, err error) {
+		if warnings = append(warnings, v.Warnings...); err != nil {
 			text := "changes of " + g.Name() + " stay pending, because they are not possible now"
 			p.Editor.Journal.Record(events.Warning, "changes-still-pending", g.Name(), text)
 			warnings = append(warnings, text+": "+api.AsError(err).Message)
 		}
 	}
+	undo := p.apply(ctx, g, options.Force, report)
 	v, err := p.Power.Act(ctx, guestName, verb, options)
+	if err != nil && undo != nil && api.AsError(err).Code == api.Failed && p.revert(ctx, g, undo) == nil {
+		report(v, err)
+		v, err = p.Power.Act(ctx, guestName, verb, options)
+	}
 	v.Warnings = append(warnings, v.Warnings...)
 	return v, err
 }
 
-// apply makes the pending changes of a stopped guest. Each step removes its part from them in the write that commits it.
-func (p PendingChanges) apply(ctx context.Context, g *guest.Guest, force bool) (warnings []string, _ error) {
+// apply makes the pending changes of a stopped guest, and reports each step. A step removes its part from them in the write that
+// commits it. undo leads back, except for new disks and CDs: the files of the old CDs are gone.
+func (p PendingChanges) apply(ctx context.Context, g *guest.Guest, force bool, report func(api.VM, error)) (undo *specs.Pending) {
 	v, err := p.store(ctx, g.ID, force, func(_ *guest.Guest, next *specs.Spec, _ *[]specs.Disk) error {
 		if missing := p.Editor.hardware.MissingDevices(*next); missing != "" {
 			return errors.New(missing)
 		}
+		undo = specs.NewPending(*next, g.Spec().WithKeysOf(*next, "cdroms"), nil)
 		return p.checkStart(*next, force)
 	})
-	for _, d := range g.State().Record().Pending.Disks() {
-		if err == nil {
-			warnings = append(warnings, v.Warnings...)
-			v, err = p.AddDisk(ctx, g.ID, d, force)
+	if report(v, err); err != nil {
+		return nil
+	}
+	pending := g.State().Record().Pending
+	for _, d := range pending.Disks() {
+		if err := p.checkFilesAreHere(pending, d.Path, d.Image); err != nil {
+			report(api.VM{}, err)
+		} else {
+			report(p.AddDisk(ctx, g.ID, d, force))
 		}
 	}
-	return append(warnings, v.Warnings...), err
+	return undo
+}
+
+// revert makes the changes pending again with which a guest has failed to start.
+func (p PendingChanges) revert(ctx context.Context, g *guest.Guest, undo *specs.Pending) error {
+	unlock := func() {}
+	defer func() { unlock() }()
+	_, err := p.Editor.Reconfigure(ctx, g.ID, operation.Change, false, func(g *guest.Guest) (SpecChange, error) {
+		if isActive(g) {
+			return SpecChange{}, errors.New("another command has started it")
+		}
+		pending := g.State().Record().Pending
+		old, err := p.Editor.resolveDevices(g, undo.AppliedTo(g.Spec()), &unlock)
+		return SpecChange{Spec: old, replacesPending: true, pending: specs.NewPending(old, pending.AppliedTo(g.Spec()), pending.Disks())}, err
+	})
+	return err
 }
 
 // pendingAfter returns what remains pending after a change, and warns of what that change replaces.
-func pendingAfter(pending *specs.Pending, old, spec specs.Spec, change SpecChange) (_ *specs.Pending, warnings []string) {
-	if change.replacesPending || pending == nil {
-		return change.pending, nil
+func (e *Editor) pendingAfter(before *specs.Pending, old, spec specs.Spec, change SpecChange) (after *specs.Pending, warnings []string) {
+	var dropped []string
+	if after = change.pending; !change.replacesPending && before != nil {
+		after, dropped = before.After(old, spec, specs.OverriddenKeys(old, before.AppliedTo(old), change.patch)...)
 	}
-	next := pending.AppliedTo(old)
-	var overridden []string
-	if patched, err := specs.PatchSpec(next, change.patch); err == nil { // the patch may ask for a value that the guest still has
-		overridden = slices.DeleteFunc(specs.ChangedKeys(next, patched), func(key string) bool { return !slices.Contains(pending.Keys, key) })
-	}
-	rest, dropped := specs.NewPending(old, next.WithKeysOf(old, overridden...), pending.Disks()).After(old, spec)
-	for _, key := range append(overridden, dropped...) {
+	for _, key := range dropped {
 		warnings = append(warnings, fmt.Sprintf("this replaces the pending change of %s; with --pending, changes add up", key))
 	}
-	return rest, warnings
+	if after != nil {
+		var nodes map[string]string // an empty map would not equal its stored form
+		for _, path := range after.Files(spec) {
+			if nodes == nil {
+				nodes = map[string]string{}
+			}
+			nodes[path] = cmp.Or(before.NodeOf(path), e.Node)
+		}
+		after.FileNodes = nodes
+	}
+	return after, warnings
 }

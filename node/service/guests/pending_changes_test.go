@@ -9,6 +9,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/guests"
+	"vmctl/vm/cloudinit"
 	"vmctl/vm/specs"
 )
 
@@ -64,4 +65,24 @@ func TestPendingChanges(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAddressesStayWithTheirNICs(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		p, spec := guests.PendingChanges{Editor: n.Editor, Creator: n.Creator, Power: n.Power}, agenttest.Spec("web", specs.ProtectNone)
+		spec.NICs = make([]specs.NIC, 3)
+		spec.CloudInit = &cloudinit.CloudInit{IP: []string{"10.0.0.2/24", "10.1.0.2/24"}}
+		n.MustRun(spec)
+		g := n.Guests.Get(n.Show("web").UUID)
+		before := g.Spec()
+		n.Must(errorOf(p.ChangeOrDefer(t.Context(), "web", fmt.Appendf(nil, "nics: [{mac: %q}, {mac: %q}]", before.NICs[1].MAC, before.NICs[2].MAC), false)))
+		if now := g.Spec().CloudInit; len(now.IP) != 2 {
+			t.Errorf("the addresses have changed before the NICs: %q", now.IP)
+		}
+		n.Must(n.Do("web", api.Stop))
+		n.Must(errorOf(p.Act(t.Context(), "web", api.Start, api.LifecycleOptions{})))
+		if now := g.Spec(); fmt.Sprint(now.CloudInit.IP) != "[10.1.0.2/24]" || now.NICs[1].Slot != 3 {
+			t.Errorf("the NICs are %+v, with the addresses %q", now.NICs, now.CloudInit.IP)
+		}
+	})
 }

@@ -55,7 +55,7 @@ func (c *Creator) Preview(ctx context.Context, guestName string, patch []byte) (
 	preview.CannotStart, preview.MissingDevices = c.startBlocker(preview.Spec), c.hardware.MissingDevices(preview.Spec)
 	if g.IsRunning() || g.ShouldRun() {
 		if records.HardwareDiffers(old, preview.Spec) {
-			preview.NeedsRestart = vm.WhyChangeNeedsRestart(old, preview.Spec)
+			preview.NeedsRestart = whyNeedsRestart(g, old, preview.Spec)
 		}
 		if err := c.checkCouldStart(preview.Spec); err != nil {
 			preview.CannotRestart = api.AsError(err).Message
