@@ -20,7 +20,7 @@ var layers = []string{
 	"node/cli node/e2e",
 	"packaging",
 	"node node/witness node/apply node/remote",
-	"node/monitor node/service/agenttest node/service/backup node/service/selftest node/service/transfer",
+	"node/monitor node/service/agenttest node/service/backup node/service/selfcheck node/service/transfer",
 	"node/service/snapshots",
 	"node/service/balance node/service/disks node/service/migration",
 	"node/service/guests",

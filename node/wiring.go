@@ -34,7 +34,7 @@ import (
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/membership"
 	"vmctl/node/service/migration"
-	"vmctl/node/service/selftest"
+	"vmctl/node/service/selfcheck"
 	"vmctl/node/service/snapshots"
 	"vmctl/node/service/status"
 	"vmctl/node/service/storage"
@@ -378,7 +378,7 @@ func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 	b := &n.backend
 	b.Measurer, b.OthersMeasurer, b.Historian, b.Balancer = usage, usage, history, balancer
 	b.Forecaster = p.status
-	selftests := selftest.New(n.base, n.db, api.NewClient(n.APISocketPath()))
+	selftests := selfcheck.New(n.base, n.db, api.NewClient(n.APISocketPath()))
 	b.Selftester, b.Driller = selftests, guests.Driller{Power: p.power, Core: n.core, Status: p.status}
 	b.Support = status.NewSupport(n.base, n.config, n.devices, p.storage, p.status, p.targets.Places, selftests)
 	n.run(watcher.Run, selftests.Run, balancer.Run, balancer.RunLoadBalancedServices,

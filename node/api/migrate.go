@@ -58,7 +58,8 @@ type MigrationOptions struct {
 	// TimeoutSeconds limits the time until the guest is paused for the switchover; 0 means no
 	// limit.
 	TimeoutSeconds float64 `json:"timeout_seconds"`
-	Force          bool    `json:"force"` // skip the check that one node alone could run all protected guests
+	Force          bool    `json:"force"`               // skip the check that one node alone could run all protected guests
+	KeepHome       bool    `json:"keep_home,omitempty"` // the guest's home does not move with it
 
 	Mode string `json:"mode"` // MovePrecopy (default), MoveStopped or MovePostcopy
 	// DowntimeSeconds is the target downtime. MaxDowntimeSeconds is the downtime that is accepted

@@ -153,7 +153,8 @@ func targetList(c *cli.Context) error {
 		fmt.Fprintln(w, "TARGET\tURL\tBACKUPS\tFREE\tSTATE")
 		for _, p := range list {
 			if p.Reason != "" {
-				fmt.Fprintf(w, "%s\t%s\t-\t-\tUNREACHABLE: %s\n", p.Name, p.URL, strings.TrimPrefix(p.Reason, "the place is away: "))
+				state := strings.NewReplacer("the target is unavailable: ", "", "the place is away: ", "") // the latter comes from older agents
+				fmt.Fprintf(w, "%s\t%s\t-\t-\tUNREACHABLE: %s\n", p.Name, p.URL, state.Replace(p.Reason))
 				continue
 			}
 			state := "ready" + ifElse(p.Sealed, "", ", not encrypted")

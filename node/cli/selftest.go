@@ -3,6 +3,7 @@ package cli
 import (
 	"fmt"
 	"io"
+	"strings"
 	"text/tabwriter"
 
 	"github.com/urfave/cli/v2"
@@ -36,7 +37,7 @@ func selftest(c *cli.Context) error {
 		}
 	}
 	var reports []api.SelftestReport
-	grades := map[string]int{}
+	grades, verdict := map[string]int{}, "INCOMPLETE"
 	for _, node := range nodes {
 		report, err := selftestOn(c, node)
 		if err != nil {
@@ -44,12 +45,14 @@ func selftest(c *cli.Context) error {
 		}
 		reports = append(reports, report)
 		for _, check := range report.Checks {
-			grades[check.Grade]++
+			if grades[check.Grade]++; strings.HasPrefix(check.Subject, "migration from ") && check.Grade != api.GradeSkipped {
+				verdict = "PASSED"
+			}
 		}
 	}
 	failed := grades[api.GradeFailed]
 	err = printResult(c, reports, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "%s: %d ok, %d with a warning, %d skipped, %d failed\n", ifElse(failed == 0, "PASSED", "FAILED"),
+		fmt.Fprintf(w, "%s: %d ok, %d with a warning, %d skipped, %d failed\n", ifElse(failed == 0, verdict, "FAILED"),
 			grades[api.GradeOK], grades[api.GradeWarning], grades[api.GradeSkipped], failed)
 	})
 	if err == nil && failed > 0 {
@@ -117,7 +120,7 @@ func haDrill(c *cli.Context) error {
 	if err != nil || c.Bool("stay") {
 		return err
 	}
-	_, err = agent.Migrate(c.Context, drill.VM, api.MigrationOptions{To: drill.From}, func(m api.Migration) error {
+	_, err = agent.Migrate(c.Context, drill.VM, api.MigrationOptions{To: drill.From, KeepHome: true}, func(m api.Migration) error {
 		line.Set(migrationProgress(m))
 		return nil
 	})

@@ -100,7 +100,7 @@ func vmDivergedExport(c *cli.Context, name string) error {
 }
 
 func divergedDisksText(k api.DivergedDisks) string {
-	return fmt.Sprintf("disks of epoch %d on %s since %s, %s, in %s", k.Epoch, k.Node, k.Since.Local().Format(time.DateTime), formatBytes(k.Bytes), k.Path)
+	return fmt.Sprintf("disks on %s since %s, %s, in %s", k.Node, k.Since.Local().Format(time.DateTime), formatBytes(k.Bytes), k.Path)
 }
 
 func vmVerifyCommand() *cli.Command {

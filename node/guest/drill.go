@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/vm/wait"
@@ -57,4 +59,20 @@ func (a *Manager) continueAfterDrill(ctx context.Context, g *Guest, m *state.Mac
 		}
 	}
 	return nil
+}
+
+// LeavesInDrill waits for the end of a drill, if one is running, and reports whether the guest has moved in it.
+func (g *Guest) LeavesInDrill(ctx context.Context) bool {
+	isDrilled := func() bool {
+		g.operations.mu.Lock()
+		defer g.operations.mu.Unlock()
+		return slices.ContainsFunc(g.holders(), func(h operation.Holder) bool { return h.Kind == operation.Drill })
+	}
+	if !isDrilled() {
+		return false
+	}
+	for isDrilled() && ctx.Err() == nil {
+		wait.Sleep(ctx, 20*time.Millisecond)
+	}
+	return !g.IsOwner()
 }

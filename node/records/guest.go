@@ -106,9 +106,8 @@ func (r Guest) BorrowsCheckpoints() bool {
 type Migration struct {
 	From       string           `msgpack:"from"` // the source node
 	Protection specs.Protection `msgpack:"protection"`
-	// Draining is set if the guest migrates because the source is being drained. The source then stays
-	// the guest's home node, the target of a failback.
-	Draining bool `msgpack:"away,omitempty"`
+	// KeepsHome is set if the guest leaves only for a time, as in a drain. The source then stays its home.
+	KeepsHome bool `msgpack:"away,omitempty"`
 	// UnpauseAfter is set if the guest was paused for the migration and must be unpaused afterwards.
 	UnpauseAfter bool `msgpack:"still,omitempty"`
 	// ReservedBytes is the number of bytes that the destination reserves for the disks, or 0 if it already

@@ -92,6 +92,9 @@ func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 			switch {
 			case err != nil:
 				result.Reason, wait, retry = events.JoinLines(err.Error()), retry, min(2*retry, maxCompatRetryDelay)
+				if errors.Is(err, transport.ErrUnreachable) {
+					result.Reason = s.guest.DescribePartner() + " cannot be reached"
+				}
 			case verdict.Loads:
 				result.State, retry = model.TrialLoads, minCompatRetryDelay
 			default:

@@ -240,7 +240,7 @@ var (
 	// ErrUnreachable means that the backend cannot be reached, such as an unmounted disk or an
 	// unresponsive server. Stored data is unaffected. The CLI matches the error's text, which must
 	// not change.
-	ErrUnreachable = errors.New("the place is away")
+	ErrUnreachable = errors.New("the target is unavailable")
 	// ErrNotFound means that a file, snapshot or stream does not exist.
 	ErrNotFound = errors.New("not found")
 	// ErrExists means that the backend already holds a repository.

@@ -101,6 +101,11 @@ func TestSelftestFindsPlantedFaults(t *testing.T) {
 	c.must(slow.SetSpeed(drive.Speed{}))
 
 	c.must(c.B.SetIncompatibleQEMU(true))
+	expectFailure("migration to b", "the same QEMU")(c.selftest("", nil)) // the agents remember that the state loads
+	for _, h := range c.LiveNodes() {
+		c.must(errors.Join(h.KillAgent(), h.StartAgent(t.Context())))
+	}
+	c.runSoon(c.A, "--node b status")
 	expectFailure("resume on b", "the same QEMU")(c.selftest("", nil))
 	c.expectRefusal(c.A, "selftest --node a", "1 check failed")
 }
@@ -166,5 +171,38 @@ func TestDrill(t *testing.T) {
 				c.must(h.PowerOn(t.Context()))
 			}
 		}
+	}
+}
+
+func TestCommandsDuringADrill(t *testing.T) {
+	c := newPairWithWitness(t)
+	c.startFirmwareGuest(c.A, "till", "resume")
+	c.run(c.A, "vm set till --home b")
+	c.run(c.A, "ha drill till")
+	if spec := c.run(c.A, "vm show till"); !strings.Contains(spec, "home: b") {
+		t.Errorf("the drill has moved the guest's home: %s", spec)
+	}
+	for _, command := range []string{"node maintenance on", "vm kill till"} {
+		_, err := c.WaitUntilProtected(t.Context(), 1, patience)
+		c.must(err)
+		var drill sync.WaitGroup
+		drill.Go(func() { _, _ = c.A.RunVmctl(t.Context(), "ha", "drill", "till", "--stay") })
+		c.expectOutput(c.A, "vm ls", "paused")
+		if _, err := c.A.RunVmctl(t.Context(), strings.Fields(command)...); err != nil {
+			t.Error(err)
+		}
+		drill.Wait()
+		c.run(c.A, "node maintenance off")
+	}
+}
+
+func TestSelftestMeetsMaintenance(t *testing.T) {
+	c := newPairWithWitness(t)
+	report, err := c.selftest("checkpoint pause", func(string) { _, _ = c.B.RunVmctl(t.Context(), "node", "maintenance", "on") })
+	if err != nil || report.Verdict == api.GradeFailed {
+		t.Errorf("got %+v, %v", report, err)
+	}
+	if out := c.run(c.A, "selftest"); !strings.Contains(out, "INCOMPLETE") {
+		t.Errorf("without a partner, it says %s", out)
 	}
 }

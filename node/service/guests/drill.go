@@ -76,7 +76,10 @@ func (d Driller) failOver(ctx context.Context, g *guest.Guest, options api.Drill
 	cutOff := func() error {
 		defer d.Core.WithholdRenewals(g.ID, m.Epoch)()
 		for cutAt = time.Now(); g.IsOwner(); wait.Sleep(ctx, 10*time.Millisecond) {
-			if ctx.Err() != nil || time.Since(cutAt) > expected+drillMargin || !d.Power.Peers.IsReachable(partner) {
+			if !d.Power.Peers.IsReachable(partner) {
+				return api.Errorf(api.Failed, "node %s has become unreachable, so this node renews its lease again", partner).WithHint("See `vmctl status`.")
+			}
+			if ctx.Err() != nil || time.Since(cutAt) > expected+drillMargin {
 				return cmp.Or(ctx.Err(), error(api.Errorf(api.Failed, "node %s has not taken it over, so this node renews its lease again", partner).
 					WithHint("`vmctl --node %s ha why %s` says why.", partner, g.Name())))
 			}
@@ -105,6 +108,8 @@ func (d Driller) check(ctx context.Context, g *guest.Guest, options api.DrillOpt
 			return 0, api.Errorf(api.Conflict, "it is %s", state)
 		case spec.Protection.Level == specs.ProtectNone:
 			return 0, api.Errorf(api.Conflict, "it is not protected").WithHint("Run `vmctl vm set %s --protection resume`.", spec.Name)
+		case spec.Recovery.Action == specs.RecoverLeaveStopped:
+			return 0, api.Errorf(api.Conflict, "with --recovery leave, a failover would not start it")
 		case site.Cluster == nil || site.Cluster.Mode != string(ha.ModeWitness) || spec.HasSharedDisks():
 			return 0, api.Errorf(api.Conflict, "a single guest fails over only with a witness or a third host, and without shared disks").
 				WithHint("Fencing would hit all guests of the host. `vmctl ha what-if %s` predicts a failover.", d.Power.Node)

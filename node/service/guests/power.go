@@ -75,6 +75,11 @@ func (p *Power) Act(ctx context.Context, guestName string, verb api.LifecycleOpe
 	if err != nil {
 		return api.VM{}, err
 	}
+	if g.LeavesInDrill(ctx) {
+		owner := peerapi.Client(p.Peers, g.OwnerName())
+		defer owner.Close()
+		return owner.Act(ctx, g.ID, verb, option.Bound)
+	}
 	var op *guest.Operation
 	if verb == api.Start {
 		if ctx, op, err = g.Admit(ctx, "start", operation.Record{Kind: operation.Start}); err != nil {

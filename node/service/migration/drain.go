@@ -315,6 +315,9 @@ func (d *Drainer) isReplicated(g *guest.Guest) bool {
 func (d *Drainer) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 	d.drain.begin(g)
 	defer d.drain.end(g)
+	if g.LeavesInDrill(ctx) {
+		return nil
+	}
 	checkLabels := func() error { return d.topology.CheckHostLabels(g.Spec(), d.Peers.PartnerOf(g.ID)) }
 	if err := cmp.Or(d.uplinks.CheckPartner(g), d.checkPartnerCanRun(g), checkLabels()); err != nil && !d.Self.IsDown() && !d.hasThirdNode() {
 		return err

@@ -64,7 +64,7 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 	return g.UpdateRecord(func(r *records.Guest) {
 		r.Spec.Protection, r.Migration, r.NeedsNoReplica = migration.Protection, nil, needsNoReplica
 		r.Operations = r.Operations.Without(operation.OfKind(operation.Migrate))
-		if migration.From != m.Node && r.Spec.Recovery.Home == migration.From && !migration.Draining {
+		if migration.From != m.Node && r.Spec.Recovery.Home == migration.From && !migration.KeepsHome {
 			r.Spec.Recovery.Home = m.Node // the user moved the guest here, so it must not fail back to the source
 		}
 	})

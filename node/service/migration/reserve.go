@@ -43,7 +43,7 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 		return migrate.GuestRemovedError(j.status.VM)
 	}
 	spec := now.Record().Spec
-	record := &records.Migration{From: j.Node, Protection: spec.Protection, Draining: j.draining, ReservedBytes: j.diskBytes}
+	record := &records.Migration{From: j.Node, Protection: spec.Protection, KeepsHome: j.draining || j.options.KeepHome, ReservedBytes: j.diskBytes}
 	if j.options.Protect {
 		record.Protection = withCheckpoints.Protection
 	}

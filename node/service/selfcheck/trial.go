@@ -1,4 +1,4 @@
-package selftest
+package selfcheck
 
 import (
 	"cmp"
@@ -46,9 +46,36 @@ func (t *trial) check(ctx context.Context, subject string, do func() (api.Selfte
 		e := api.AsError(err)
 		result = api.SelftestCheck{Grade: api.GradeFailed, Found: e.Message, Advice: "See `vmctl doctor` and `vmctl events --vm " + t.report.Guest + "`."}
 	}
+	if result.Grade == api.GradeFailed {
+		if node := t.newlyDrainedNode(ctx); node != "" {
+			t.skip(subject, "node "+node+" has gone into maintenance")
+			return false
+		}
+	}
+	if err != nil && t.wasBootedElsewhere(ctx) {
+		result.Advice = adviceOnResume
+	}
 	result.Subject = subject
 	t.add(result)
 	return result.Grade != api.GradeFailed
+}
+
+func (t *trial) wasBootedElsewhere(ctx context.Context) bool {
+	v, err := t.agent.VM(ctx, t.id)
+	return err == nil && v.Booted && v.Epoch > 1
+}
+
+// newlyDrainedNode returns a node whose maintenance has begun during the test, or "".
+func (t *trial) newlyDrainedNode(ctx context.Context) string {
+	now, err := t.agent.Status(ctx)
+	for i := 0; err == nil && now.Cluster != nil && t.status.Cluster != nil && i < len(now.Cluster.Members); i++ {
+		for _, before := range t.status.Cluster.Members {
+			if m := now.Cluster.Members[i]; m.Name == before.Name && m.State == api.MemberMaintenance && before.State != m.State {
+				return m.Name
+			}
+		}
+	}
+	return ""
 }
 
 func (t *trial) run(ctx context.Context) (err error) {
@@ -65,29 +92,36 @@ func (t *trial) run(ctx context.Context) (err error) {
 	}) {
 		return nil
 	}
-	isTracked, partners := false, t.partners()
-	for i, partner := range partners {
+	if partners := t.partners(); len(partners) == 0 {
+		t.skip("checkpoints, migration and failover", "they need a second host in service")
+	} else if partner := t.checkPartners(ctx, partners, pools); partner == "" {
+		t.skip("remaining checks", "they depend on one that has not passed")
+	} else {
+		t.check(ctx, "failover to "+partner, func() (api.SelftestCheck, error) {
+			if result, err := t.replicateTo(ctx, partner); err != nil { // a later partner may have failed
+				return result, err
+			}
+			return t.failOver(ctx)
+		})
+	}
+	return nil
+}
+
+// checkPartners migrates the guest to each partner and back. It returns one that has passed, or "" if the test cannot go on.
+func (t *trial) checkPartners(ctx context.Context, partners, pools []string) (passed string) {
+	for _, partner := range partners {
 		if !t.check(ctx, "resume on "+partner, func() (api.SelftestCheck, error) { return t.replicateTo(ctx, partner) }) {
 			continue
 		}
-		if isFirst := !isTracked; isFirst { // only now are the disks certain to be in their pools
-			isTracked = true
+		if passed == "" { // only now are the disks certain to be in their pools
 			t.checkCheckpoints(ctx, pools)
 		}
 		if !t.migrateTo(ctx, partner, "migration to "+partner) || !t.migrateTo(ctx, t.report.Node, "migration from "+partner) {
-			break
+			return ""
 		}
-		if i == len(partners)-1 {
-			t.check(ctx, "failover to "+partner, func() (api.SelftestCheck, error) { return t.failOver(ctx) })
-			return nil
-		}
+		passed = partner
 	}
-	if len(partners) == 0 {
-		t.skip("checkpoints, migration and failover", "they need a second host in service")
-	} else {
-		t.skip("remaining checks", "they depend on one that has failed")
-	}
-	return nil
+	return passed
 }
 
 // partners returns the other hosts that can take the guest.

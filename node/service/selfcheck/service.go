@@ -1,4 +1,4 @@
-package selftest
+package selfcheck
 
 import (
 	"cmp"

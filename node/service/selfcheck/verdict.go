@@ -1,4 +1,4 @@
-package selftest
+package selfcheck
 
 import (
 	"fmt"
@@ -50,12 +50,11 @@ func judgeFlushes(times drives.FlushTimes, isStateDir bool, lease time.Duration)
 	return check
 }
 
+const adviceOnResume = "A failover to that host would boot the guests. Install the same QEMU on all hosts, and compare their CPUs in `vmctl doctor`."
+
 func judgeResume(result api.QEMUCompatCheck) api.SelftestCheck {
 	if result.State != api.TrialLoads {
-		return api.SelftestCheck{
-			Grade: api.GradeFailed, Found: "it cannot load the guest's state: " + result.Reason,
-			Advice: "A failover to that host would boot the guests. Install the same QEMU on all hosts, and compare their CPUs in `vmctl doctor`.",
-		}
+		return api.SelftestCheck{Grade: api.GradeFailed, Found: "it cannot load the guest's state: " + result.Reason, Advice: adviceOnResume}
 	}
 	return api.SelftestCheck{Grade: api.GradeOK, Found: "its QEMU loads the guest's state"}
 }

@@ -1,5 +1,5 @@
 # The guest of `vmctl selftest`: a Multiboot kernel that keeps changing its memory and its disks, and checks both. It needs
-# no file of the host. `go test ./node/service/selftest -update` assembles it into kernel.bin.
+# no file of the host. `go test ./node/service/selfcheck -update` assembles it into kernel.bin.
 #
 # Each step writes its number to some pages of a ring. It then reads a block of each disk into the next page, by DMA, and
 # writes its number to that block. A register holds the sum that the ring must have, so a stale page or block shows.
