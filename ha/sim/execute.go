@@ -16,6 +16,9 @@ func (h *host) act(a ha.Action) {
 	case ha.Send:
 		h.countMessage(a.Message)
 		h.checkDurable(a.Message)
+		if heartbeat, ok := a.Message.(ha.Heartbeat); ok && h.drilled != "" {
+			a.Message = heartbeat.WithoutRenewals(func(r ha.GuestRecord) bool { return r.Guest == h.drilled })
+		}
 		for _, to := range w.hosts {
 			if to.id == a.To {
 				w.send(h, to, a.Message)

@@ -57,6 +57,9 @@ const (
 	FalseSilence FaultKind = "silence" // the prober of node Where reports that the peer's kernel is silent
 	BypassGate   FaultKind = "bypass"  // the user wants the gate of guest Other open, as for a serial device
 
+	// Drill has node Where withhold the renewals of guest Other. It occurs only if Options.FaultKinds lists it.
+	Drill FaultKind = "drill"
+
 	// Faults that the protocol does not claim to survive. They occur only if Options.InjectedViolations enables
 	// them.
 	LossyStore FaultKind = "lie"  // the store of Where loses its last writes on power loss
@@ -127,6 +130,9 @@ func (w *world) applyFault(f Fault) bool {
 		w.applyHostFault(f, h, end)
 	case FailDisk, FailDiskAndStore, HangDisk, HangBothDisks, LoseUplink, CutReplication:
 		w.applyComponentFault(f, h, end)
+	case Drill:
+		h.drilled = w.guests[f.Other].id
+		end(func() { h.drilled = "" })
 	case FalseSilence:
 		h.falseSilences++
 		end(func() { h.falseSilences-- })

@@ -24,7 +24,8 @@ type host struct {
 	ppm         int64 // drift of the local clock
 	stale       int   // active faults that make the agent's clock readings late
 	power       bool
-	keptOff     bool // an operator keeps the host powered off
+	drilled     ha.GuestID // its heartbeats lack this guest
+	keptOff     bool       // an operator keeps the host powered off
 	boots       int
 	suspended   int
 	woken       ha.Time // local time of the last wake-up

@@ -17,7 +17,7 @@ var faultWeights = []struct {
 	{StaleClock, 3}, {ClockRate, 3}, {StopGuard, 4}, {KillQEMU, 3}, {StopGuest, 2}, {Unprotect, 3},
 	{Switchover, 5}, {ReplaceGuest, 2}, {UnsafePromote, 3}, {FailFence, 4}, {LossyStore, 5}, {ClockJump, 5},
 	{FailDisk, 5}, {FailDiskAndStore, 4}, {HangDisk, 5}, {HangBothDisks, 1}, {LoseUplink, 8}, {CutReplication, 4},
-	{FalseSilence, 12}, {BypassGate, 8},
+	{FalseSilence, 12}, {BypassGate, 8}, {Drill, 80},
 }
 
 // minFaults is the minimum number of faults in a run, unless Options sets a length or a script.
@@ -81,7 +81,7 @@ func (w *world) isEnabled(k FaultKind) bool {
 	case k == Unprotect:
 		return !w.falseConfirm
 	}
-	return true
+	return k != Drill
 }
 
 func (w *world) draw(at time.Duration, changeModes bool) Fault {
@@ -122,7 +122,7 @@ func (w *world) draw(at time.Duration, changeModes bool) Fault {
 		f.Where, f.For = w.rng.IntN(nodes), time.Duration(w.between(20*time.Millisecond, maxComponentFault))
 	case FailFence, FalseSilence:
 		f.Where = w.rng.IntN(nodes)
-	case StopGuard, KillQEMU:
+	case StopGuard, KillQEMU, Drill:
 		f.Where, f.Other = w.rng.IntN(nodes), w.rng.IntN(len(w.guests))
 	case StopGuest, Unprotect, Switchover, ReplaceGuest, UnsafePromote, BypassGate:
 		f.Other = w.rng.IntN(len(w.guests))

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"flag"
 	"os"
 	"runtime"
@@ -70,7 +71,7 @@ func checkCoverage(t *testing.T, s Stats) {
 		t.Errorf("the lease length changed only %d times", n)
 	}
 	for _, m := range faultWeights {
-		isOptional := slices.Contains(slices.Concat(componentFaults, fastFailoverFaults, []FaultKind{LossyStore, ClockJump}), m.kind)
+		isOptional := slices.Contains(slices.Concat(componentFaults, fastFailoverFaults, []FaultKind{LossyStore, ClockJump, Drill}), m.kind)
 		if n := s.Kinds[m.kind]; n < 10 && !isOptional {
 			t.Errorf("only %d faults of the kind %s", n, m.kind)
 		}
@@ -139,4 +140,21 @@ func replay(t *testing.T, opt Options) {
 		t.Fatal(werr)
 	}
 	t.Logf("seed %d: %v; log of %d bytes in %s", opt.Seed, err, log.Len(), file.Name())
+}
+
+func TestDrillsAmongOtherFaults(t *testing.T) {
+	if alone, err := Run(Options{Seed: 1, Mode: ha.ModeWitness, Script: []Fault{
+		{At: 5 * time.Second, Kind: Drill, For: 5 * time.Second}, {At: 15 * time.Second, Kind: Drill, Where: 1, For: 5 * time.Second},
+	}}); err != nil || alone.TakeOvers == 0 {
+		t.Errorf("drills alone cause %d failovers: %v", alone.TakeOvers, err)
+	}
+	total, failures := SweepSeeds(*seed, uint64(cmp.Or(*schedules, defaultSchedules/20)), runtime.GOMAXPROCS(0), func(seed uint64) Options {
+		return Options{Seed: seed, FastFailover: seed%8 == 0, FaultKinds: []FaultKind{
+			Drill, CutLink, CutOneWay, CrashAgent, PowerOff, PauseAgent, LaggyLink, NoisyLink, DuplicateLink, FailStore, ClockRate, StopGuard, Switchover,
+		}}
+	})
+	t.Log(total.Summary(len(failures)))
+	for _, f := range failures {
+		t.Error(f.Err)
+	}
 }
