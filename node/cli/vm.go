@@ -220,7 +220,7 @@ func labelFields(c *cli.Context) (map[string]string, error) {
 	for _, text := range c.StringSlice("label") {
 		key, value, ok := strings.Cut(text, "=")
 		if _, repeated := labels[key]; !ok || repeated || key == "" {
-			return nil, usageErrorf(c, "--label %q: give KEY=VALUE, once for each key", text)
+			return nil, usageErrorf(c, "--label %.100q: give KEY=VALUE, once for each key", text)
 		}
 		labels[key] = value
 	}

@@ -1,9 +1,11 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -294,7 +296,9 @@ func (s *Primary) markOutdated(ctx context.Context) error {
 func (s *Primary) onReplicationLost(err error) {
 	partner := s.guest.DescribePartner()
 	reason := "the connection to " + partner + " was lost"
-	if err != nil {
+	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" {
+		reason = fmt.Sprintf("%s cannot be reached at %v (%v)", partner, dial.Addr, cmp.Or(errors.Unwrap(dial.Err), dial.Err))
+	} else if err != nil {
 		reason = events.JoinLines(err.Error())
 	}
 	before := s.setStopReason(reason)

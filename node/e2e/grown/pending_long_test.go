@@ -32,6 +32,7 @@ func TestPendingChangesFollowTheGuest(t *testing.T) {
 	c.expectOutput(c.A, "vm ls", "unknown")
 	c.runSoon(c.A, "vm wait till")
 	c.expectOutput(c.A, "vm ls", "cpus,disks,memory")
+	c.expectOutput(c.A, "vm show till", "node c cannot be reached at")
 	c.must(c.Node("c").PowerOn(t.Context()))
 	c.runSoon(c.A, "vm kill till")
 	c.run(c.A, "vm start till")

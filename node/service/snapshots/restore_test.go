@@ -7,8 +7,10 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/node/guest"
 	"vmctl/node/records"
+	"vmctl/node/service/capacity"
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/node/state/statetest"
 	"vmctl/snapshot"
@@ -92,5 +94,16 @@ func TestCrashRollsBackToTheNewestSnapshotWhateverItsDate(t *testing.T) {
 	id, err := NewRestorer(newService(h), nil, nil, nil, nil, nil).rollbackSnapshot(t.Context(), newer.VM, newer.SelfAndAncestorIDs(), time.Time{})
 	if id != newer.ID || err != nil {
 		t.Errorf("the guest rolls back to %s: %v", id, err)
+	}
+}
+
+func TestOperatorCannotRestoreOtherHardware(t *testing.T) {
+	h := snapshotstest.NewHost(t)
+	g := h.AddGuest("web")
+	h.Snapshot("web", "large", []byte{1}, func(r *snapshot.Record) { r.VM, r.Spec.CPUs = g.ID, 8 })
+	restorer := NewRestorer(newService(h), nil, nil, capacity.New(h.Base, nil, "", 0, nil), nil, nil)
+	_, err := restorer.RestoreSnapshot(api.WithCaller(t.Context(), api.Caller{Role: api.Operate}), "web", "large", api.RestoreOptions{}, nil)
+	if err == nil || api.AsError(err).Code != api.Forbidden {
+		t.Errorf("got %v", err)
 	}
 }
