@@ -46,7 +46,7 @@ func (p *planner) patchFor(d *guestDocument, current specs.Spec) fields {
 
 // ambiguousEdit is the refusal of a list whose entries could stand for several things.
 const ambiguousEdit = "its %s seem to be both changed and added, removed or reordered, so it is unclear which is which; " +
-	"give each its %s, as `vmctl vm show` prints it"
+	"each needs its %s, as `vmctl vm show` prints it"
 
 // reorderAddresses moves the addresses of cloud-init, which follow the file's order of NICs, to the guest's order.
 func reorderAddresses(patch fields, current specs.Spec, matches []int) {

@@ -19,9 +19,11 @@ const (
 	isUnmatched = -2
 )
 
-// contradicts is the distance of an entry that does not describe an item as it is. Any other distance counts the item's settings
-// that the entry leaves out.
-const contradicts = 9
+// The distance between an entry and an item counts the item's settings that the entry leaves out, or is one of these.
+const (
+	contradicts = 9  // the entry does not describe the item as it is
+	unrelated   = 10 // nor as it could become
+)
 
 // matchUnnamed decides which of the candidates, the guest's unclaimed disks or NICs, each unmatched entry of a file
 // stands for. An item belongs to the closest entry that describes it. Positions count only while no entry seems
@@ -54,7 +56,7 @@ func matchUnnamed[T any](wanted []T, matches, candidates []int, distance func(en
 	var claim func(entry int, tried map[int]bool) bool
 	claim = func(entry int, tried map[int]bool) bool {
 		for _, item := range candidates {
-			if tried[item] || distance(entry, item) == contradicts {
+			if tried[item] || distance(entry, item) >= contradicts {
 				continue
 			}
 			tried[item] = true
@@ -80,11 +82,15 @@ func matchUnnamed[T any](wanted []T, matches, candidates []int, distance func(en
 		}
 		return true
 	}
-	for i, entry := range entries {
-		if len(entries) != len(candidates) || matches[entry] != isNew && matches[entry] != candidates[i] {
+	if len(entries) < len(candidates) {
+		return false
+	}
+	for i, item := range candidates {
+		hasRival := slices.ContainsFunc(entries[len(candidates):], func(appended int) bool { return distance(appended, item) != unrelated })
+		if match := matches[entries[i]]; match != item && (match != isNew || hasRival) {
 			return false
 		}
-		matches[entry] = candidates[i]
+		matches[entries[i]] = item
 	}
 	return true
 }
@@ -170,6 +176,9 @@ func matchDisks(existing, wanted []specs.Disk) (matches []int, ok bool) {
 }
 
 func diskDistance(d, existing specs.Disk) int {
+	if d.Size != 0 && d.Size < existing.Size {
+		return unrelated
+	}
 	if cmp.Or(d.Size, existing.Size) != existing.Size || d.Image != "" && existing.Image == "" || differsInStorage(d, existing) {
 		return contradicts
 	}

@@ -54,7 +54,7 @@ func TestDiskUnpluggedDuringCopy(t *testing.T) {
 		}
 		return list[0]
 	}
-	if r := waiting(); r.Waiting != snap.ID || !strings.Contains(r.Failure, "away") || !r.Last.IsZero() {
+	if r := waiting(); r.Waiting != snap.ID || !strings.Contains(r.Failure, "unavailable") || !r.Last.IsZero() {
 		t.Errorf("while the disk is unplugged: %+v", r)
 	}
 	b.Must(os.Remove(dir))
