@@ -28,8 +28,8 @@ func TestSignedRepository(t *testing.T) {
 	}
 	for index, fetch := range map[string]string{
 		"deb/InRelease": `echo "deb [signed-by=$0/vmctl.asc] file:$0/deb ./" >list
-			apt="apt-get -o Dir::Etc::SourceList=$PWD/list -o Dir::Etc::SourceParts=- -o Dir::State::Lists=$PWD -o Dir::Cache=$PWD -o APT::Sandbox::User=root"
-			$apt update && $apt download vmctl`,
+			apt="apt-get -o Dir::Etc::SourceList=$PWD/list -o Dir::Etc::SourceParts=- -o Dir::State::Lists=$PWD/lists -o Dir::Cache=$PWD -o APT::Sandbox::User=root"
+			mkdir lists && $apt update && $apt download vmctl`,
 		"rpm/repodata/repomd.xml": `dnf -y --installroot $PWD --releasever 9 --repofrompath v,$0/rpm --repo v --setopt v.repo_gpgcheck=1 \
 			--setopt v.gpgkey=file://$0/vmctl.asc --setopt v.skip_if_unavailable=0 list vmctl
 			rpmkeys --dbpath $PWD --import $0/vmctl.asc && rpmkeys --dbpath $PWD --checksig $0/rpm/*.rpm | grep 'signatures OK'`,
