@@ -1,6 +1,7 @@
 package guests_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"testing"
@@ -83,6 +84,22 @@ func TestAddressesStayWithTheirNICs(t *testing.T) {
 		n.Must(errorOf(p.Act(t.Context(), "web", api.Start, api.LifecycleOptions{})))
 		if now := g.Spec(); fmt.Sprint(now.CloudInit.IP) != "[10.1.0.2/24]" || now.NICs[1].Slot != 3 {
 			t.Errorf("the NICs are %+v, with the addresses %q", now.NICs, now.CloudInit.IP)
+		}
+	})
+}
+
+func TestDiskThatCannotBePluggedInWaits(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		p, asked := guests.PendingChanges{Editor: n.Editor, Creator: n.Creator, Power: n.Power}, false
+		p.AddDisk = func(context.Context, string, specs.Disk, bool) (api.VM, error) {
+			asked = true
+			return api.VM{}, guests.NeedsRestartError{Refusal: errors.New("its QEMU has no access to Ceph")}
+		}
+		spec := agenttest.Spec("web", specs.ProtectNone)
+		spec.Hotplug = new(true)
+		n.MustRun(spec)
+		if v, err := p.AddDiskOrDefer(t.Context(), "web", specs.Disk{Size: specs.GiB}, false); err != nil || !asked || len(v.Pending) == 0 {
+			t.Errorf("%v are pending (tried at once: %t): %v", v.Pending, asked, err)
 		}
 	})
 }
