@@ -107,7 +107,7 @@ func (t *trial) run(ctx context.Context) (err error) {
 	return nil
 }
 
-// checkPartners migrates the guest to each partner and back. It returns one that has passed, or "" if the test cannot go on.
+// checkPartners migrates the guest to each partner and back. It returns one that has passed, or "" if the test cannot continue.
 func (t *trial) checkPartners(ctx context.Context, partners, pools []string) (passed string) {
 	for _, partner := range partners {
 		if !t.check(ctx, "resume on "+partner, func() (api.SelftestCheck, error) { return t.replicateTo(ctx, partner) }) {
