@@ -13,6 +13,7 @@ import (
 
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 // TestMain lets the test binary act as the guard of the guests that it starts.
@@ -159,6 +160,10 @@ func (n *fakeNetwork) SetLink(tap string, to network.TapLinkState) error {
 	n.links[tap] = to
 	return nil
 }
+
+func (n *fakeNetwork) TieToLease(context.Context, vm.Guard, specs.Spec) error { return nil }
+
+func (n *fakeNetwork) ReleaseFromLease(string) error { return nil }
 
 func (n *fakeNetwork) ApplyNICRules(string, int, network.NICRules) error { return nil }
 

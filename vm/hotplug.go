@@ -172,6 +172,9 @@ func (m Hotplugger) addBackends(ctx context.Context, d hotplugDevice, current ma
 		if err != nil {
 			return err
 		}
+		if err := tieToLease(ctx, m.guard, "", d.tap); err != nil {
+			m.platform.Log.Warn(untiedWarning, "vm", m.Spec().Name, "error", err)
+		}
 		return m.runCommand(ctx, "netdev_add", d.backends[0])
 	}
 	if current[d.args["drive"]] {

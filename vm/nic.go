@@ -124,6 +124,7 @@ func attachNICs(n TapManager, s specs.Spec, reuse bool, undo *undoList) error {
 			if err := n.CheckTap(tap); err != nil {
 				return fmt.Errorf("nic %d: %w", i, err)
 			}
+			undo.add(func() error { return n.ReleaseFromLease(tap) })
 		default:
 			continue
 		}

@@ -9,7 +9,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cilium/ebpf"
 	"vmctl/vm/disk"
+
 	"vmctl/vm/guard"
 	"vmctl/vm/host"
 	"vmctl/vm/hostdev"
@@ -38,6 +40,7 @@ type Guard interface {
 	ActivateStandbyWithLease(ctx context.Context, epoch uint64, deadline int64) error
 	RenewLease(ctx context.Context, epoch uint64, deadline int64) error
 	SetLeaseExpiryPolicy(ctx context.Context, i guard.LeaseExpiryPolicy) error
+	DupCutoffMap(ctx context.Context) (*ebpf.Map, error)
 
 	AnnouncePause(ctx context.Context, id uint64, timeout time.Duration) error
 	EndPause(ctx context.Context, id uint64) (expired bool, err error)
@@ -59,6 +62,8 @@ type Guard interface {
 type TapManager interface {
 	Attach(tap, bridge, mac string, queues int) error
 	ApplyNICRules(tap string, user int, rules network.NICRules) error
+	TieToLease(ctx context.Context, g Guard, s specs.Spec) error
+	ReleaseFromLease(tap string) error
 	Remove(tap string) error
 	CheckTap(tap string) error
 	CheckBridge(bridge string) error

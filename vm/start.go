@@ -135,6 +135,9 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 		}
 		return guardConn.Close()
 	})
+	if err := p.Network.TieToLease(ctx, guardConn, request.Spec); err != nil {
+		p.Log.Warn(untiedWarning, "vm", request.Spec.Name, "error", err)
+	}
 	monitor, err := dialUntilUp(ctx, p, guardConn, request.Layout.AgentQMPSocket())
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errLaunch, err)
@@ -401,6 +404,11 @@ func CleanUpAfterExit(p Platform, s specs.Spec, l Layout, keepRAMFile bool) erro
 	errs := []error{clearRuntime(l)}
 	for i := range specs.MaxNICs { // including NICs that were removed
 		errs = append(errs, p.Network.Remove(specs.BridgeTapName(s.UUID, i)))
+	}
+	for i, nic := range s.NICs {
+		if nic.Type == specs.NICTap {
+			errs = append(errs, p.Network.ReleaseFromLease(s.TapName(i)))
+		}
 	}
 	if !keepRAMFile {
 		errs = append(errs, removeFile(l.RAMPath()))

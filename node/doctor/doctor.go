@@ -17,6 +17,7 @@ import (
 	"vmctl/ha"
 	"vmctl/store/mounts"
 	"vmctl/vm"
+	"vmctl/vm/guard"
 	"vmctl/vm/host"
 	"vmctl/vm/network"
 	"vmctl/vm/specs"
@@ -49,7 +50,7 @@ func ExamineHost(ctx context.Context) []Finding {
 		checkMemory(), checkShm(), checkSwap(), checkTun(), checkSwtpmProfile("/"),
 		checkMACFilter(network.CheckNICFilterSupport()), checkBridgeFirewall("/proc/sys/net/bridge", network.BridgesBlockedByFirewall),
 		checkBridgePorts("/sys/class/net"), checkSpanningTree("/sys/class/net"),
-		checkDirtyTracking(uffd.SupportedMode()), checkWatchdog("/dev/watchdog"), checkClock(),
+		checkDirtyTracking(uffd.SupportedMode()), checkLeaseBackstop(guard.CheckBackstop()), checkWatchdog("/dev/watchdog"), checkClock(),
 	}
 }
 
@@ -268,12 +269,20 @@ func checkDirtyTracking(mode uffd.WriteFaultMode, err error) Finding {
 	return Finding{GradeOK, subject, "uffd-async: the kernel tracks them", ""}
 }
 
+func checkLeaseBackstop(unsupported error) Finding {
+	if unsupported != nil {
+		return Finding{GradeWarning, "lease backstop", oneLine(unsupported),
+			"the kernel cannot stop a guest while vmctl's processes hang; run vmctl as root, and allow it perf_event_open and bpf"}
+	}
+	return Finding{GradeOK, "lease backstop", "the kernel stops a guest whose lease has expired", ""}
+}
+
 // checkWatchdog reports whether vmctl can use a watchdog device. It does not open the device,
 // because that would arm it.
 func checkWatchdog(device string) Finding {
 	if _, err := os.Stat(device); err != nil {
 		return Finding{GradeWarning, "watchdog", "no device found",
-			"nothing resets this host if its kernel hangs, or if guard and agent are stopped together; " +
+			"nothing resets this host if its kernel hangs; " +
 				"load the driver of the board, ipmi_watchdog or softdog with a file in /etc/modules-load.d, " +
 				"and set `watchdog: " + device + "` in /etc/vmctl/vmctl.yaml"}
 	}

@@ -7,7 +7,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -15,6 +19,8 @@ import (
 
 	"vmctl/packaging/lab"
 	"vmctl/store/seedtest"
+	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 var failoverRandom = seedtest.NewRand()
@@ -83,7 +89,7 @@ func TestOwnerAgentDies(t *testing.T) {
 }
 
 // TestGuardStopped suspends the guard with SIGSTOP and isolates the owner. The guard cannot freeze
-// the guest, so the agent, which also holds QEMU's pidfd, must kill QEMU.
+// the guest, so the kernel must. The agent, which also holds QEMU's pidfd, must then kill both.
 func TestGuardStopped(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	guard, err := lab.ParentPID(b.A.ActiveQEMUPID(t.Context(), b.vm.UUID))
@@ -91,18 +97,42 @@ func TestGuardStopped(t *testing.T) {
 	b.must(lab.SignalProcess(guard, syscall.SIGSTOP))
 	cut := time.Now()
 	b.must(b.A.UnplugNetwork(t.Context()))
-	b.must(lab.Eventually(t.Context(), 10*time.Second, func() error {
-		if pid := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID); pid != 0 {
-			return fmt.Errorf("process %d still runs on a", pid)
-		}
-		return nil
-	}))
 	b.expectResumed(b.B, cut)
 	b.must(b.A.PlugNetwork(t.Context()))
 	b.waitSynced(b.B)
 	if err := lab.SignalProcess(guard, 0); !errors.Is(err, syscall.ESRCH) {
 		t.Errorf("the stopped guard, process %d, still exists: %v", guard, err)
 	}
+}
+
+// TestAgentAndGuardStopped leaves the lease to the kernel. The old copy must stand still, and its tap must send nothing, although
+// it is still on the bridge.
+func TestAgentAndGuardStopped(t *testing.T) {
+	b := sharedTestbed(t, resumeLab)
+	qemu := b.A.ActiveQEMUPID(t.Context(), b.vm.UUID)
+	guard, err := lab.ParentPID(qemu)
+	b.must(err)
+	stopped := time.Now()
+	b.must(errors.Join(b.A.SignalAgent(syscall.SIGSTOP), lab.SignalProcess(guard, syscall.SIGSTOP)))
+	b.expectResumed(b.B, stopped)
+	if stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", qemu)); !strings.Contains(string(stat), ") T ") {
+		t.Errorf("the old copy is not stopped: %.60s (%v)", stat, err)
+	}
+	tap := specs.BridgeTapName(b.vm.UUID, 0)
+	dropped := func() string {
+		out, err := exec.Command("nsenter", "-n", "-t", fmt.Sprint(guard), "tc", "-s", "qdisc", "show", "dev", tap, "ingress").Output()
+		b.must(err)
+		return regexp.MustCompile(`dropped \d+`).FindString(string(out))
+	}
+	writer, err := network.OpenTapWriter(qemu, tap)
+	b.must(err)
+	mac, err := net.ParseMAC(regexp.MustCompile(`([0-9a-f]{2}:){5}[0-9a-f]{2}`).FindString(fmt.Sprint(b.vm.Spec)))
+	before := dropped()
+	if b.must(errors.Join(err, writer.Write(nil, network.BuildAnnouncement(mac)), writer.Close())); dropped() == before {
+		t.Error("a frame of the old copy has reached the bridge")
+	}
+	b.must(errors.Join(lab.SignalProcess(guard, syscall.SIGCONT), b.A.SignalAgent(syscall.SIGCONT)))
+	b.waitSynced(b.B)
 }
 
 // TestIsolationStop cuts the owner off from peer and witness under the isolation policy "stop".

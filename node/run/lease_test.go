@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"vmctl/ha"
 	"vmctl/node/run/runtest"
 	"vmctl/node/state/statetest"
@@ -65,6 +67,7 @@ func stoppedGuard(t *testing.T, renewed bool) {
 		t.Fatal(err)
 	}
 	defer func() { _ = syscall.Kill(status.GuardPID, syscall.SIGCONT) }()
+	disableKernelTimers(t, status.GuardPID)
 	select {
 	case <-client.QEMUExited():
 	case <-time.After(10 * time.Second):
@@ -81,6 +84,20 @@ func stoppedGuard(t *testing.T, renewed bool) {
 		t.Errorf("the stopped guard still exists: %v", err)
 	}
 	g.EventFixture.WantAlarmsAndNotifications(t, "a guard that does not freeze", nil, []string{"web/guard-failed"})
+}
+
+// disableKernelTimers makes a guard behave like one of release 0.3.0, whose guest the kernel does not stop.
+func disableKernelTimers(t *testing.T, pid int) {
+	pidfd, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(pidfd)
+	for number := range 64 {
+		if fd, err := unix.PidfdGetfd(pidfd, number, 0); err == nil {
+			_, _ = unix.IoctlSetInt(fd, unix.PERF_EVENT_IOC_DISABLE, 0), unix.Close(fd) // other kinds of descriptors refuse
+		}
+	}
 }
 
 // TestLateGuardKeepsFrozenGuest checks that a frozen guest is not killed when its guard answers

@@ -16,6 +16,8 @@
 // and [Client.Kill] kill QEMU. A guest whose isolation policy is [KillOnLeaseExpiry] is frozen and then killed
 // immediately.
 //
+// In case the guard hangs, the kernel stops QEMU and drops its packets 50 ms after the deadline.
+//
 // Only QEMU's own threads are frozen, not its child processes. QEMU must not change its user
 // (-run-with user=, -runas), because the kernel would clear the parent-death signal.
 //
@@ -48,6 +50,7 @@
 //	pause-begin ID TIMEOUT    ok            TIMEOUT is in ns
 //	pause-end ID              ok ABORTED    1 if the guard had aborted the pause
 //	isolation N               ok            0 freeze, 1 stop
+//	cutoff-map                ok [FD]       the guard's descriptor; see Client.DupCutoffMap
 //	uffd-create MODE          ok            once; 0 asynchronous, 1 synchronous; see package uffd
 //	uffd                      ok FD MODE    the guard's descriptor, for pidfd_getfd
 //	uffd-supervise START LEN  ok            unprotects the range if the client stalls or leaves

@@ -54,10 +54,10 @@ func prefaultFreezeCode(text, end uintptr) error {
 	var errs []error
 	for _, code := range [][]uintptr{
 		{text, entry(time.Now)},
-		{entry(unix.EpollWait), entry(unix.PidfdSendSignal), entry(unix.Tgkill), entry(unix.Waitid), entry(unix.TimerfdSettime)},
+		{entry(unix.EpollWait), entry(unix.PidfdSendSignal), entry(unix.Tgkill), entry(unix.Waitid), entry(unix.TimerfdSettime), entry(unix.IoctlSetInt)},
 		{entry(boottime.NowNS)},
 		{
-			entry((*child).signalAllThreads), entry((*child).isStopped), entry(timerFD.set),
+			entry((*child).signalAllThreads), entry((*child).isStopped), entry(timerFD.set), entry((*backstop).stopTimers),
 			entry((*eventLoop).run), entry((*eventLoop).applyDeadline), entry((*eventLoop).kill),
 		},
 	} {

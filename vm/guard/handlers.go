@@ -102,6 +102,11 @@ func (g *eventLoop) handleRequest(out []byte, p *clientConn, r *request) ([]byte
 		}
 		g.isolation = isolations[r.args[0]]
 		return out, nil
+	case verbCutoffMap:
+		if m := g.backstop.cutoffMap; m != nil {
+			out = appendNumber(out, uint64(m.FD()))
+		}
+		return out, nil
 	case verbUffdCreate:
 		return out, g.createUserfault(p, r)
 	case verbUffd, verbUffdSupervise:

@@ -31,6 +31,7 @@ type eventLoop struct {
 	pause      pauseTracker
 	userfault  userfault
 	background *background
+	backstop   *backstop
 	hardening  hardening
 
 	epoll      int
@@ -57,7 +58,7 @@ func newEventLoop(l *LaunchConfig, p *server, s *background) (*eventLoop, error)
 	g := &eventLoop{
 		launch: l, server: p, background: s, pause: newPauseTracker(), killAt: NoLeaseDeadline, auxTimerAt: NoLeaseDeadline, epoll: -1,
 		lease:     lease{epoch: l.Epoch, deadline: l.DeadlineNS, standby: l.Standby},
-		isolation: l.Isolation, userfault: userfault{fd: -1, stallAt: NoLeaseDeadline},
+		isolation: l.Isolation, backstop: newBackstop(), userfault: userfault{fd: -1, stallAt: NoLeaseDeadline},
 	}
 	var err error
 	if g.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
@@ -93,9 +94,6 @@ func (g *eventLoop) run() error {
 		return err
 	}
 	g.warmFreezePath()
-	if err := g.armLeaseTimer(); err != nil {
-		return fmt.Errorf("arm lease timer: %w", err)
-	}
 	for !g.reaped {
 		n, err := unix.EpollWait(g.epoll, g.events[:], -1)
 		g.enforceLease(boottime.NowNS()) // check the lease before reading any message, so that a late renewal cannot hide a missed deadline
@@ -157,6 +155,7 @@ func (g *eventLoop) enforceLease(now int64) {
 	g.frozen = true
 	g.freezes++
 	g.freezeNS = boottime.NowNS() - g.lease.deadline
+	g.backstop.stopTimers() // they repeat, and could race with a thaw
 	g.unprotectMemory()
 	switch {
 	case g.exitReason != "":
@@ -193,7 +192,14 @@ func growStack() byte {
 // applyDeadline acts on a renewed lease: it thaws the guest if it is frozen, and arms the timer for
 // the new deadline.
 func (g *eventLoop) applyDeadline() {
-	if g.frozen {
+	mayBeStopped, err := g.armLeaseTimers()
+	if err != nil {
+		// This cannot happen with a valid descriptor and time. Without a timer the lease would not
+		// be enforced, so the guest must not run.
+		g.kill(ReasonKilled)
+		return
+	}
+	if g.frozen || mayBeStopped {
 		g.frozen = false
 		_ = g.child.signal(unix.SIGCONT)
 		g.background.logAsync(slog.LevelInfo, "lease renewed: guest thawed", 0)
@@ -201,15 +207,14 @@ func (g *eventLoop) applyDeadline() {
 	if g.lease.deadline != NoLeaseDeadline && g.lease.deadline-boottime.NowNS() > int64(scanMargin) {
 		g.child.scanThreads() // cache the thread IDs while the deadline is still far off
 	}
-	if err := g.armLeaseTimer(); err != nil {
-		// This cannot happen with a valid descriptor and time. Without a timer the lease would not
-		// be enforced, so the guest must not run.
-		g.kill(ReasonKilled)
-	}
 }
 
-func (g *eventLoop) armLeaseTimer() error {
-	return g.leaseTimer.set(g.lease.deadline, int64(refreezeInterval))
+// armLeaseTimers reports whether the kernel may have stopped QEMU meanwhile.
+func (g *eventLoop) armLeaseTimers() (mayBeStopped bool, _ error) {
+	if err := g.leaseTimer.set(g.lease.deadline, int64(refreezeInterval)); err != nil {
+		return false, err
+	}
+	return g.backstop.arm(g.lease.deadline)
 }
 
 // handleTimeouts handles three timeouts, and re-arms auxTimer for the next one. It lifts the write

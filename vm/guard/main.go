@@ -88,11 +88,20 @@ func startGuest(ctx context.Context, l *LaunchConfig, p *server, log *slog.Logge
 	if err != nil {
 		log.Warn("the guest runs without an activity log", "error", err)
 	}
+	if err := g.backstop.open(); err != nil {
+		log.Warn("the kernel does not enforce the lease; see `vmctl doctor`", "error", err)
+	}
 	if g.child, err = spawn(l); err != nil {
 		return nil, err
 	}
 	if err := g.child.applyLimits(l.Limits); err != nil {
 		log.Warn("QEMU runs without its limits", "error", err)
+	}
+	if err := g.backstop.directAt(g.child.pid); err != nil {
+		return nil, err
+	}
+	if _, err := g.armLeaseTimers(); err != nil {
+		return nil, fmt.Errorf("arm lease timer: %w", err)
 	}
 	bg.start(ctx, l.QMPSocket, sentinel)
 	if g.hardening, err = harden(); err != nil {
@@ -112,6 +121,7 @@ func (g *eventLoop) finish(logOffset int64) ExitRecord {
 		g.status, g.reaped = g.waitAndReap()
 	}
 	g.background.close()
+	g.backstop.close()
 	g.child.close()
 	g.close()
 	r := newExitRecord(g.launch)

@@ -29,6 +29,7 @@ const (
 	verbUffdCreate
 	verbUffd
 	verbUffdSupervise
+	verbCutoffMap
 )
 
 // verbs holds the wire name and argument count of each verb.
@@ -49,6 +50,7 @@ var verbs = [...]struct {
 	verbUffdCreate:    {"uffd-create", 1},
 	verbUffd:          {"uffd", 0},
 	verbUffdSupervise: {"uffd-supervise", 2},
+	verbCutoffMap:     {"cutoff-map", 0},
 }
 
 // request is a message to a guard. decodeRequest guarantees that time arguments fit in an int64.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -59,6 +60,16 @@ func newSystemdLauncher(ctx context.Context) (*SystemdLauncher, error) {
 // UUID>.service.
 func unitName(uuid string) string {
 	return "vmctl-guest-" + uuid[:min(8, len(uuid))] + ".service"
+}
+
+// UnitCgroup returns the directory of the cgroup of a guest's QEMU, or "" unless that cgroup belongs to the guest's own unit.
+func UnitCgroup(qemuPID int, uuid string) string {
+	memberships, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", qemuPID))
+	path, isUnified := strings.CutPrefix(strings.TrimSpace(string(memberships)), "0::")
+	if !isUnified || filepath.Base(path) != unitName(uuid) {
+		return ""
+	}
+	return filepath.Join("/sys/fs/cgroup", path)
 }
 
 // Launch implements Launcher and returns once QEMU has been spawned. The returned channel is nil,

@@ -145,8 +145,7 @@ func EndDiversion(tap string) error {
 	if err == nil {
 		err = netlink.FilterDel(divertFilter(link))
 	}
-	neverFiltered := errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP)
-	if err == nil || isLinkNotFound(err) || errors.Is(err, unix.ENOENT) || neverFiltered {
+	if err == nil || isFilterNotFound(err) {
 		err = errors.Join(removeLink(sideTapName(tap)), captures.setDiverted(tap, false)) // again, for a capture that was opened meanwhile
 	}
 	if err != nil {

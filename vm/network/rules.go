@@ -35,8 +35,11 @@ func (r NICRules) filtersSource() bool {
 }
 
 // PrepareTap makes ownerUID the owner of a tap, so that QEMU can open it, and applies the rules.
-// It ends a diversion that an earlier run of the guest has left. The tap must not be open.
+// It ends a diversion or a cutoff that an earlier run of the guest has left. The tap must not be open.
 func (r NICRules) PrepareTap(tap string, ownerUID int) error {
+	if err := RemoveTapCutoff(tap); err != nil {
+		return err
+	}
 	if !managedTapPattern.MatchString(tap) {
 		link, err := netlink.LinkByName(tap)
 		if err != nil || !hasOwner(link) {
@@ -89,10 +92,14 @@ func (r NICRules) AddBridgeVLAN(tap string) error {
 }
 
 func ensureClsact(link netlink.Link) error {
-	return netlink.QdiscReplace(&netlink.GenericQdisc{
+	err := netlink.QdiscAdd(&netlink.GenericQdisc{
 		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: link.Attrs().Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT},
 		QdiscType:  "clsact",
 	})
+	if errors.Is(err, unix.EEXIST) { // on an administrator's tap it may be an ingress qdisc, which takes the cutoff too
+		return nil
+	}
+	return err
 }
 
 // The priority and the handle of the tc filter that enforces a NIC's rules.
