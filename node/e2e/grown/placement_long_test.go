@@ -138,3 +138,20 @@ func TestRestoreWithoutAPartner(t *testing.T) {
 		t.Errorf("the guest has the protection %+v", v.Protection)
 	}
 }
+
+func TestRefusedProtectionKeepsThePartner(t *testing.T) {
+	c := newCluster(t, 3)
+	c.run(c.A, "--node a vm create till --memory 32M --disk size=4M")
+	partner := func() string {
+		status, err := c.A.API().HA(t.Context())
+		c.must(err)
+		return status.Guests[0].Partner
+	}
+	before := partner()
+	for _, node := range []string{"b", "c"} {
+		c.expectRefusal(c.A, "vm set till --protection resume --nic tap=tap0 --replica-on "+node, "tap")
+		if now := partner(); now != before {
+			t.Errorf("a refused change has moved the guest from the partner %s to %s", before, now)
+		}
+	}
+}

@@ -108,6 +108,9 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 	if err != nil {
 		return api.VM{}, err
 	}
+	if err := e.checkCouldBeProtected(ctx, g, old, requested.Spec); err != nil {
+		return api.VM{}, err
+	}
 	if err := e.topology.Current().PrepareChange(ctx, g, old, requested.Spec, skipAdmission); err != nil {
 		return api.VM{}, service.Prefixed("change "+old.Name, err)
 	}
@@ -199,6 +202,21 @@ func storeSpec(ctx context.Context, g *guest.Guest, spec specs.Spec, pending *sp
 		// NeedsNoReplica tells the partner to delete its copy, so clear it when the guest gets protection.
 		r.NeedsNoReplica = r.NeedsNoReplica && spec.Protection.Level == specs.ProtectNone
 	})
+}
+
+// checkCouldBeProtected refuses a protection that no partner could provide, before the guest changes its partner for it.
+func (e *Editor) checkCouldBeProtected(ctx context.Context, g *guest.Guest, old, spec specs.Spec) error {
+	if !e.Peers.Members.IsGrown() || old.Protection.Level != specs.ProtectNone || spec.Protection.Level == specs.ProtectNone {
+		return nil
+	}
+	if !g.IsRunning() {
+		spec.Vhost = nil // a stopped guest can have ft without vhost-net
+	}
+	host, _ := e.hardware.For(ctx, spec)
+	if _, _, err := completeChange(old, spec, host); err != nil || !g.IsRunning() {
+		return err
+	}
+	return e.hardware.CheckCanDivert("change", spec)
 }
 
 // validateChange returns the changed spec with defaults applied, or an error if the change is not

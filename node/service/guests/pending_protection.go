@@ -87,12 +87,7 @@ func (e *Editor) applyPendingProtection(ctx context.Context, g *guest.Guest, rep
 		}
 		spec := withProtectionOf(pending, g.Spec())
 		spec.Protection.ReplicaOn = replicaOn
-		host, _ := e.hardware.For(ctx, spec)
-		_, _, err := completeChange(g.Spec(), spec, host) // an attempt that no partner can help must not change the partner
-		if err == nil && g.IsRunning() {
-			err = e.hardware.CheckCanDivert("change", spec)
-		}
-		return SpecChange{Spec: spec, setsPendingProtection: true}, err
+		return SpecChange{Spec: spec, setsPendingProtection: true}, nil
 	})
 	return err
 }
