@@ -61,17 +61,19 @@ func (a *Manager) continueAfterDrill(ctx context.Context, g *Guest, m *state.Mac
 	return nil
 }
 
+// IsInDrill reports whether a drill of the guest is running.
+func (g *Guest) IsInDrill() bool {
+	g.operations.mu.Lock()
+	defer g.operations.mu.Unlock()
+	return slices.ContainsFunc(g.holders(), func(h operation.Holder) bool { return h.Kind == operation.Drill })
+}
+
 // LeavesInDrill waits for the end of a drill, if one is running, and reports whether the guest has moved in it.
 func (g *Guest) LeavesInDrill(ctx context.Context) bool {
-	isDrilled := func() bool {
-		g.operations.mu.Lock()
-		defer g.operations.mu.Unlock()
-		return slices.ContainsFunc(g.holders(), func(h operation.Holder) bool { return h.Kind == operation.Drill })
-	}
-	if !isDrilled() {
+	if !g.IsInDrill() {
 		return false
 	}
-	for isDrilled() && ctx.Err() == nil {
+	for g.IsInDrill() && ctx.Err() == nil {
 		wait.Sleep(ctx, 20*time.Millisecond)
 	}
 	return !g.IsOwner()

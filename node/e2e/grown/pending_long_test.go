@@ -83,3 +83,13 @@ func TestPendingChangesMeetOtherCommands(t *testing.T) {
 		}
 	}
 }
+
+func TestNICWaitsWhileOutputIsHeld(t *testing.T) {
+	c := newPairWithWitness(t)
+	c.startShop(c.A)
+	c.run(c.A, "vm set shop --protection ft --degraded hold")
+	c.waitProtected()
+	c.expectRefusal(c.A, "vm nic add shop bridge=br0", "--degraded hold")
+	c.run(c.A, "vm nic add shop bridge=br0 --pending")
+	c.expectOutput(c.A, "vm ls", "nics")
+}

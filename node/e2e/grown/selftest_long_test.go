@@ -187,7 +187,7 @@ func TestCommandsDuringADrill(t *testing.T) {
 		c.must(err)
 		var drill sync.WaitGroup
 		drill.Go(func() { _, _ = c.A.RunVmctl(t.Context(), "ha", "drill", "till", "--stay") })
-		c.expectOutput(c.A, "vm ls", "paused")
+		c.expectOutput(c.A, "status", "for a failover drill")
 		if _, err := c.A.RunVmctl(t.Context(), strings.Fields(command)...); err != nil {
 			t.Error(err)
 		}
@@ -204,5 +204,19 @@ func TestSelftestMeetsMaintenance(t *testing.T) {
 	}
 	if out := c.run(c.A, "selftest"); !strings.Contains(out, "INCOMPLETE") {
 		t.Errorf("without a partner, it says %s", out)
+	}
+}
+
+func TestSelftestFailsOverToAHostThatPassed(t *testing.T) {
+	c := newLab(t, 3)
+	c.must(errors.Join(c.Node("c").InstallIncompatibleQEMUWrapper(), c.Node("c").SetIncompatibleQEMU(true)))
+	c.form()
+	report, err := c.selftest("", nil)
+	grades := map[string]string{}
+	for _, check := range report.Checks {
+		grades[check.Subject] = check.Grade
+	}
+	if grade := grades["failover to b"]; err != nil || grades["resume on c"] != api.GradeFailed || grade != api.GradeOK && grade != api.GradeWarning {
+		t.Errorf("got %+v, %v", report, err)
 	}
 }

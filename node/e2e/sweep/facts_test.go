@@ -53,6 +53,12 @@ func (f facts) addGuest(v api.VM, restores int) error {
 	for _, d := range spec.Disks {
 		f[id+"/"+d.Name] = fmt.Sprint(int64(d.Size))
 	}
+	if len(v.Pending) > 0 { // only the disk named data is ever pending
+		if f[id+"/data"] != "" {
+			return fmt.Errorf("a disk of %s exists and is still pending", v.Name)
+		}
+		f[id+"/data"] = fmt.Sprint(dataDiskSize)
+	}
 	for _, d := range v.Disks {
 		f[id+"/"+d.Name+"/pool"], f[id+"/"+d.Name+"/replica-pool"] = d.Pool, cmp.Or(d.ReplicaPool, specs.LocalPool) // the partner may not have told yet
 	}

@@ -58,6 +58,7 @@ var operations = []operation{
 	{name: "create", request: create, changes: func(c *call) facts { return newGuestFacts(c.unused, specs.ProtectRestart, c.size) }},
 	{name: "remove", request: removeGuest, changes: sets("", "")},
 	{name: "start", prepare: []step{kill}, request: start, changes: sets("/run", yes)},
+	{name: "start-pending", prepare: []step{deferDisk, kill}, lead: nothing, request: start, changes: sets("/run", yes)},
 	{name: "kill", request: kill, changes: sets("/run", "")},
 	{name: "migrate", request: migrate(api.MovePrecopy), changes: movesOwner},
 	{name: "migrate-resume", level: specs.ProtectResume, request: migrate(api.MovePrecopy), changes: movesOwner},
@@ -171,6 +172,10 @@ func setLevel(level string) step {
 		}
 		return c.setProtection(ctx, "level", level)
 	}
+}
+
+func deferDisk(ctx context.Context, c *call) error {
+	return errorOf(api.DeviceClient{Client: c.client}.AddOrDefer(ctx, c.name, "disks", map[string]any{"name": "data", "size": dataDiskSize, "bus": "sata"}))
 }
 
 func addDisk(ctx context.Context, c *call) error {

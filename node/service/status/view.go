@@ -210,7 +210,9 @@ func (s *Viewer) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machi
 	}
 	if lost := g.State().DiskHealth().SharedLost; lost != "" { // QEMU's monitor may wait for the storage
 		v.State, v.Reason = string(vm.StateIOError), "it is paused until its shared storage is back: "+lost
-	} else if query(ctx, m, v); v.State == api.StateFrozen {
+	} else if query(ctx, m, v); (v.State == api.StateFrozen || v.State == string(vm.StatePaused)) && g.IsInDrill() {
+		v.Reason = "it is " + v.State + " for a failover drill"
+	} else if v.State == api.StateFrozen {
 		v.Reason = g.WhyFrozen()
 	}
 	if v.Protection.Level != specs.ProtectNone {
