@@ -138,6 +138,9 @@ type DivergedDisks struct {
 	// the replica, and the node has stopped saving a shared block before replication overwrites it.
 	// An export contains the newer content of such blocks.
 	Inexact bool `json:"inexact,omitempty"`
+	// OfReplica is set if these are not a former owner's disks, but the replica as it was before it followed a change that
+	// the guest did not make. Epoch then only names them.
+	OfReplica bool `json:"of_replica,omitempty"`
 }
 
 // Maintenance turns the node's maintenance mode on or off.

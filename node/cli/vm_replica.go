@@ -18,7 +18,8 @@ func vmDivergedCommand() *cli.Command {
 		Usage: "list, export or remove the diverged disks that a former owner kept after a failover",
 		Description: "When a failed host returns after a failover, it keeps the guest's disks as it last wrote them.\n" +
 			"These diverged disks may contain writes that the new owner never received. If the REPLICA column\n" +
-			"shows \"complete\", these are only the writes made after the last checkpoint.\n\n" +
+			"shows \"complete\", these are only the writes made after the last checkpoint. If it shows\n" +
+			"\"overwritten\", they are the replica as it was before it followed an edit or a verification.\n\n" +
 			"Raw disks are reused in place as the new replica, and only the differing blocks are kept.\n" +
 			"--export rebuilds full images from these blocks, on the node that holds them. The images are\n" +
 			"exact until the guest runs on that node again or the kept blocks reach their size limit.\n\n" +
@@ -67,7 +68,7 @@ func vmDiverged(c *cli.Context) error {
 		}
 		fmt.Fprintln(w, "NODE\tEPOCH\tREPLICA\tSINCE\tSPACE\tPATH\tSTORED AS")
 		for _, k := range diverged {
-			fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", k.Node, k.Epoch, ifElse(k.ReplicaComplete, "complete", "-"),
+			fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", k.Node, k.Epoch, ifElse(k.OfReplica, "overwritten", ifElse(k.ReplicaComplete, "complete", "-")),
 				k.Since.Local().Format(time.DateTime), formatBytes(k.Bytes), k.Path,
 				ifElse(k.Blocks, ifElse(k.Inexact, "blocks, inexact", "blocks"), "images"))
 		}
@@ -100,7 +101,8 @@ func vmDivergedExport(c *cli.Context, name string) error {
 }
 
 func divergedDisksText(k api.DivergedDisks) string {
-	return fmt.Sprintf("disks on %s since %s, %s, in %s", k.Node, k.Since.Local().Format(time.DateTime), formatBytes(k.Bytes), k.Path)
+	return fmt.Sprintf("%s on %s since %s, %s, in %s", ifElse(k.OfReplica, "overwritten replica", "disks"),
+		k.Node, k.Since.Local().Format(time.DateTime), formatBytes(k.Bytes), k.Path)
 }
 
 func vmVerifyCommand() *cli.Command {

@@ -51,6 +51,8 @@ type Guest struct {
 	Inherited *InheritedRecord `msgpack:"inherited,omitempty"`
 	// Pending holds the changes for the next start.
 	Pending *specs.Pending `msgpack:"pending,omitempty"`
+	// AlteredSeats are the latest seats that ended after an alteration of the owner's disks, oldest first.
+	AlteredSeats []AlteredSeat `msgpack:"altered_seats,omitempty"`
 }
 
 // OwnProtection returns the protection that the user has configured. During a migration, the spec may have a higher level.
@@ -131,7 +133,7 @@ func (r Guest) NewerThan(other Guest) bool {
 // newerSettings counts the settings in the record that a node on the previous release does not know
 // and would drop: new hardware settings, new load balancing and protection settings, the takeovers and the operations.
 func (r Guest) newerSettings() int {
-	n := len(r.Spec.FieldsUnknownToLastRelease()) + len(r.Spec.Recovery.ApartFrom) + len(r.Takeovers) + len(r.Operations)
+	n := len(r.Spec.FieldsUnknownToLastRelease()) + len(r.Spec.Recovery.ApartFrom) + len(r.Takeovers) + len(r.Operations) + len(r.AlteredSeats)
 	if r.Pending != nil {
 		n++
 	}
@@ -223,4 +225,18 @@ func VersionOf(record Guest) GuestRecordVersion {
 // NewerThan reports whether v supersedes other, by the same rule as Guest.NewerThan.
 func (v GuestRecordVersion) NewerThan(other GuestRecordVersion) bool {
 	return cmp.Or(cmp.Compare(v.Epoch, other.Epoch), cmp.Compare(v.Number, other.Number), cmp.Compare(v.NewerSettings, other.NewerSettings)) > 0
+}
+
+// AlteredSeat tells a former partner not to delete a replica that has not followed an alteration; see OpenReplicaRequest.Alteration.
+type AlteredSeat struct {
+	Seat       uint64 `msgpack:"seat"`
+	Alteration uint64 `msgpack:"alteration"`
+}
+
+// AddAlteredSeat lists a seat that is about to end, unless its alteration belongs to an earlier one.
+func (r *Guest) AddAlteredSeat(a AlteredSeat) {
+	const maxSeats = 16
+	if !slices.ContainsFunc(r.AlteredSeats, func(listed AlteredSeat) bool { return listed.Alteration == a.Alteration }) {
+		r.AlteredSeats = slices.Concat(r.AlteredSeats[max(0, len(r.AlteredSeats)+1-maxSeats):], []AlteredSeat{a})
+	}
 }

@@ -65,6 +65,8 @@ type OpenReplicaRequest struct {
 	InSync bool `msgpack:"in_sync,omitempty"`
 	// Copied names a new disk of such a request that PurposeAddedDisk has copied completely.
 	Copied string `msgpack:"copied,omitempty"`
+	// Alteration is the primary's ledger.Ledger.LastAlteration. For a new one, the secondary saves what the resync overwrites.
+	Alteration uint64 `msgpack:"alteration,omitempty"`
 	// Seed asks a node outside the guest's pair for a copy that becomes the replica of the next seat.
 	Seed bool `msgpack:"seed,omitempty"`
 	// From identifies the switchover at which this primary received the guest from the secondary,
@@ -231,3 +233,6 @@ type DivergedDisks struct {
 	Blocks  bool `msgpack:"blocks,omitempty"`
 	Inexact bool `msgpack:"inexact,omitempty"`
 }
+
+// IsOfReplica reports whether the disks are a replica as it was before it followed an alteration, whose number is in Epoch.
+func (d DivergedDisks) IsOfReplica() bool { return d.Epoch >= ledger.FirstAlteration }

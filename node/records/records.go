@@ -78,6 +78,8 @@ type LocalState struct {
 	// reconstruct its disks as they were before the failover. It does so from the replica and a log
 	// of the blocks that differ.
 	Retained *DivergedBlockLog `msgpack:"retained,omitempty"`
+	// Alteration is the last OpenReplicaRequest.Alteration.
+	Alteration uint64 `msgpack:"alteration,omitempty"`
 	// PausedForRelocation is set while the running guest is paused to finish moving a disk to another file.
 	// The pause lasts until QEMU has switched to the new file, which this record already names.
 	PausedForRelocation bool `msgpack:"standing,omitempty" json:"Standing"`

@@ -148,6 +148,10 @@ func (s *DivergedStore) Remove(diverged records.DivergedDisks, reason string) er
 func (s *DivergedStore) stopRetaining() error {
 	s.replicaMu.Lock()
 	defer s.replicaMu.Unlock()
+	return s.stopLogging()
+}
+
+func (s *DivergedStore) stopLogging() error {
 	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Retained = nil }); err != nil {
 		return err
 	}
@@ -185,7 +189,7 @@ func (p DivergedDiskRetentionPolicy) removable(list, onPeer []records.DivergedDi
 	for _, k := range list {
 		newer := 0
 		for _, other := range slices.Concat(list, onPeer) {
-			if other.Epoch > k.Epoch && !other.Superseded {
+			if other.Epoch > k.Epoch && !other.Superseded && other.IsOfReplica() == k.IsOfReplica() {
 				newer++
 			}
 		}

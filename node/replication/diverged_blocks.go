@@ -12,6 +12,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/ledger"
 	"vmctl/node/replication/undo"
 	"vmctl/node/state"
 	"vmctl/store/durable"
@@ -133,8 +134,11 @@ func (s *DivergedStore) blockLog(local records.LocalState, name string) string {
 }
 
 // hasUnreplicatedWrites reports whether the diverged disks of an epoch may contain acknowledged
-// writes that the new owner never received.
+// writes that the new owner never received. For an alteration, that matters only until all differing blocks are in the logs.
 func (s *DivergedStore) hasUnreplicatedWrites(epoch uint64) bool {
+	if retained := s.guest.State().LocalState().Retained; epoch >= ledger.FirstAlteration {
+		return retained != nil && retained.Epoch == epoch && !retained.Resynced
+	}
 	return disk.IsMissing(filepath.Join(s.divergedDir(epoch), inSyncMarker))
 }
 
@@ -167,11 +171,16 @@ func (s *DivergedStore) retention(local records.LocalState) *checkpoint.Diverged
 		Limit: func(size int64) int64 { return s.retentionLimit(r, size) },
 		OnFirstResyncDone: func(bytes int64) error {
 			r.Resynced, r.Diverged, r.BootID = true, bytes, vm.HostBootID()
-			return s.guest.UpdateLocalState(func(p *records.LocalState) {
-				if p.Retained != nil {
+			isCurrent := false
+			err := s.guest.UpdateLocalState(func(p *records.LocalState) {
+				if isCurrent = p.Retained != nil && p.Retained.Epoch == r.Epoch; isCurrent {
 					p.Retained = new(r)
 				}
 			})
+			if err != nil || !isCurrent || r.Epoch < ledger.FirstAlteration {
+				return err
+			}
+			return s.finishAlteration(r.Epoch)
 		},
 		OnLogFailure: func(why error) error {
 			if now := s.guest.State().LocalState().Retained; now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) {
@@ -260,6 +269,7 @@ func (s *Secondary) rescueDiverged(name string) error {
 				err, s.guest.Name(), local.Retained.Epoch)
 		}
 		delete(s.opened, s.replicaDisk(name))
+		s.warn("disks-kept", fmt.Sprintf("disk %s of %s is retained in %s, because it may hold writes that no other copy has", name, s.guest.Name(), image))
 	}
 	file, err := os.OpenFile(image, os.O_RDWR, 0)
 	if err != nil {
@@ -368,5 +378,5 @@ func (s *DivergedStore) exportDisk(ctx context.Context, log, base, path string, 
 // copy of acknowledged writes.
 func (s *DivergedStore) needsReplica(now state.State) bool {
 	retained := now.LocalState().Retained
-	return retained != nil && disk.IsMissing(filepath.Join(s.divergedDir(retained.Epoch), inSyncMarker))
+	return retained != nil && s.hasUnreplicatedWrites(retained.Epoch)
 }

@@ -150,7 +150,7 @@ func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose
 	now, isHeld := s.guest.State(), s.IsHoldingGuest()
 	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
 		Seat: now.Seat(), Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools(),
-		InSync: isHeld || mustBeEqual,
+		InSync: isHeld || mustBeEqual, Alteration: s.guest.Ledger().LastAlteration(),
 	})
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err

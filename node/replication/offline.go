@@ -171,7 +171,7 @@ func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, 
 	}
 	now := s.guest.State()
 	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
-		Seat: s.guest.State().Seat(), Epoch: now.Epoch(), Disks: sizes, InSync: isEligible,
+		Seat: s.guest.State().Seat(), Epoch: now.Epoch(), Disks: sizes, InSync: isEligible, Alteration: s.guest.Ledger().LastAlteration(),
 		From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools(),
 	})
 	if err != nil {

@@ -66,7 +66,7 @@ func (s *Secondary) discardUnneededCopy() {
 		return
 	}
 	if now.LocalState().HasDisks() {
-		if err = errors.Join(err, s.rescueBeforeRemoval(nil), s.guest.Ledger().Invalidate("")); err == nil {
+		if err = errors.Join(err, s.retainIfSeatWasAltered(), s.rescueBeforeRemoval(nil), s.guest.Ledger().Invalidate("")); err == nil {
 			err = errors.Join(s.RemoveReplica(), s.removeRelocated(now.LocalState()), os.RemoveAll(s.guest.Layout.DisksDir()))
 		}
 		if err == nil && !disk.IsMissing(s.guest.Layout.State) { // files that a power cut brings back would belong to nobody

@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -138,6 +139,7 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 		*p = records.LocalState{
 			Replica: true, Seat: request.Seat, Seed: request.Seed, Prepared: request.Epoch, Disks: request.Disks, SwitchedOver: left,
 			SwitchedOverAt: local.SwitchedOverAt, BootID: vm.HostBootID(), Relocated: moved, UserFiles: files, Retained: retained,
+			Alteration: cmp.Or(request.Alteration, local.Alteration),
 		}
 	})
 	if err == nil {
@@ -457,6 +459,9 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 		return nil, refuse(model.Conflict, "%s", s.unmountedDisk())
 	}
 	if err := s.convertLeftDisks(ctx, request); err != nil {
+		return nil, err
+	}
+	if err := s.retainBeforeAlteration(request); err != nil {
 		return nil, err
 	}
 	if request.InSync {

@@ -127,7 +127,7 @@ func (s *Primary) copySeed(ctx context.Context, node string, options mirror.Seed
 	}
 	defer task.Start(ctx, func(ctx context.Context) { watchSeed(ctx, seeder, progress, fail) })()
 	request := records.OpenReplicaRequest{
-		Seed: true, Seat: began.Seat() + 1, Epoch: began.Epoch(), Disks: sizes,
+		Seed: true, Seat: began.Seat() + 1, Epoch: began.Epoch(), Disks: sizes, Alteration: s.findAlteration(),
 		From: began.LocalState().From, Spec: began.Record().Revision(), Pools: s.replicaPools(),
 	}
 	for {
@@ -274,6 +274,9 @@ func (s *Secondary) prepareSeed(ctx context.Context, from ha.NodeID, request rec
 		return nil, refuse(model.Conflict, "%s", s.unmountedDisk())
 	}
 	s.guest.Log.Info("the owner opens a seed", "seed", s.guest.NodeName(), "guest", s.guest.ID)
+	if err := s.retainIfSeatWasAltered(); err != nil {
+		return nil, err
+	}
 	return s.reconcile(ctx, request)
 }
 

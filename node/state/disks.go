@@ -70,7 +70,7 @@ func (g *Guest) RecoverFromDiskFailure(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, diskRecoveryTimeout)
 	defer cancel()
 	_, err := disk.WithinDeadline(ctx, g.Layout.State, func() (struct{}, error) {
-		return struct{}{}, g.Ledger().Invalidate("a disk had failed: " + failure)
+		return struct{}{}, g.Ledger().InvalidateAsAltered("a disk had failed: " + failure)
 	})
 	for _, d := range g.Spec().LocalDisks() {
 		if dropErr := disk.DropPageCache(ctx, g.DiskFile(d).Path); !errors.Is(dropErr, os.ErrNotExist) { // the storage may have been replaced

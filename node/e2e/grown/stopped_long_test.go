@@ -5,7 +5,9 @@ package grown
 import (
 	"context"
 	"fmt"
+	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -108,4 +110,30 @@ func TestStoppedGuestsOfALostHost(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// TestOnlyIntactCopyIsNotMovedAway changes the owner's image of a stopped guest, and at once asks to move its replica.
+func TestOnlyIntactCopyIsNotMovedAway(t *testing.T) {
+	c, image := newCluster(t, 3), filepath.Join(t.TempDir(), "disk.raw")
+	c.must(lab.WriteRandomBootDisk(image, 4<<20, 4<<20))
+	c.run(c.A, "--node a vm create till --memory 32M --protection restart --replica-on b --disk format=raw,image="+image)
+	c.awaitStoppedReplica(c.B)
+	till, err := c.A.API().VM(t.Context(), "till")
+	c.must(err)
+	c.must(os.Truncate(till.Disks[0].Path, 1<<20))
+	c.run(c.A, "vm set till --replica-on c")
+	c.eventually(func() error {
+		if out := c.run(c.A, "events --vm till"); !strings.Contains(out, "is not intact") {
+			return fmt.Errorf("no event refuses the move:\n%s", out)
+		}
+		return nil
+	})
+	c.awaitStoppedReplica(c.B)
+
+	c.must(os.Truncate(till.Disks[0].Path, 4<<20)) // now it passes for an edit
+	c.awaitStoppedReplica(c.Node("c"))
+	c.expectOutput(c.B, "events --vm till", "copy-removed")
+	if till, err = c.B.API().VM(t.Context(), "till"); err != nil || len(till.Kept) != 1 || till.Kept[0].Bytes < 3<<20 {
+		t.Errorf("the lost data is not retained: %+v (%v)", till.Kept, err)
+	}
 }

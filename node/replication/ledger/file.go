@@ -43,6 +43,8 @@ type header struct {
 	LogID  string `msgpack:"log"`    // ID of the activity log that covers the writes missing from this file, if any
 	Reason string `msgpack:"reason"` // why the generation or a disk was last dropped
 	Saved  int64  `msgpack:"saved"`  // Unix time in nanoseconds
+	// Alteration is the result of Ledger.LastAlteration.
+	Alteration uint64 `msgpack:"alteration,omitempty"`
 	// BeforeEdit holds the entries of the images that were modified since the last resync began.
 	BeforeEdit map[string]entry `msgpack:"before_edit,omitempty"`
 }

@@ -89,6 +89,7 @@ func (l *Ledger) checkSeals() (tampered bool) {
 			continue
 		case now.File != e.Seal.File || now.File == "":
 			l.Reason = fmt.Sprintf("disk %s is in another file", disk)
+			l.noteAlteration()
 		case l.isModified(e, now):
 			l.noteEdit(disk)
 		default:
@@ -144,6 +145,7 @@ func (l *Ledger) IsImageAt(disk, path string) bool {
 // noteEdit precedes the forgetting of a disk whose image was modified. The caller holds mu.
 func (l *Ledger) noteEdit(disk string) {
 	l.Reason, l.Edited = fmt.Sprintf("the file of disk %s was modified outside of vmctl", disk), true
+	l.noteAlteration()
 	if l.BeforeEdit == nil {
 		l.BeforeEdit = map[string]entry{}
 	}

@@ -152,7 +152,7 @@ func (p *verification) reportMismatch(ctx context.Context) error {
 	p.l.beginHold(ResyncBegin{})
 	err := r.bitmap.addAll()
 	if r.opts.Ledger != nil { // either host's disk may be the wrong one, so the ledger cannot be trusted
-		err = errors.Join(err, r.opts.Ledger.Invalidate("a verification has found a difference"))
+		err = errors.Join(err, r.opts.Ledger.InvalidateAsAltered("a verification has found a difference"))
 		r.bindLedger()
 	}
 	r.mu.Unlock()

@@ -46,6 +46,12 @@ func CreateDivergedBlockLog(files durable.FileSystem, path string, diskSize int6
 	return s.file.Close()
 }
 
+// IsDivergedBlockLogEmpty reports whether a file is too short to hold a logged block.
+func IsDivergedBlockLogEmpty(path string) bool {
+	info, err := os.Stat(path)
+	return err == nil && info.Mode().IsRegular() && info.Size() <= headerSize
+}
+
 // StartDivergedBlockLog logs the old content of every block that is overwritten from now on.
 func (d *Disk) StartDivergedBlockLog(options DivergedBlockLogOptions) error {
 	d.mu.Lock()

@@ -57,7 +57,7 @@ func (d *Diverged) Describe(g *guest.Guest) []api.DivergedDisks {
 		for _, k := range list {
 			view = append(view, api.DivergedDisks{
 				Node: node, Epoch: k.Epoch, Path: k.Path, Bytes: k.Bytes, Since: api.Time{Time: k.Since},
-				ReplicaComplete: k.ReplicaComplete, Blocks: k.Blocks, Inexact: k.Inexact,
+				ReplicaComplete: k.ReplicaComplete, Blocks: k.Blocks, Inexact: k.Inexact, OfReplica: k.IsOfReplica(),
 			})
 		}
 	}
@@ -191,7 +191,7 @@ func (d *Diverged) RunPruning(ctx context.Context) {
 // be rebuilt exactly.
 func DivergedAtRisk(guest, destination string, diverged []records.DivergedDisks) (problems []string) {
 	for _, k := range diverged {
-		if k.Blocks && !k.Inexact && !k.ReplicaComplete {
+		if k.Blocks && !k.Inexact && !k.ReplicaComplete && !k.IsOfReplica() {
 			problems = append(problems, fmt.Sprintf("node %s holds the only copy of some acknowledged writes, "+
 				"and can export them exactly only while it has the replica: "+
 				"run `vmctl vm diverged %s --export %d --to DIR` there, then migrate with --force", destination, guest, k.Epoch))

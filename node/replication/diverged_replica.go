@@ -1,0 +1,113 @@
+package replication
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/node/replication/undo"
+	"vmctl/store/durable"
+	"vmctl/vm/specs"
+)
+
+// If an owner's image has changed outside of replication, nothing tells a repair from damage. The replica follows the owner,
+// but may be the only copy of acknowledged writes, so the blocks that its resync overwrites become diverged disks.
+
+// retainBeforeAlteration starts the logs for an alteration that this node has not seen yet. The caller must hold s.replicaMu.
+func (s *Secondary) retainBeforeAlteration(request records.OpenReplicaRequest) error {
+	local := s.guest.State().LocalState()
+	if request.Alteration == 0 || request.Alteration == local.Alteration {
+		return nil
+	}
+	retained, dir := local.Retained, s.divergedDir(request.Alteration)
+	if disks := s.disksAtRisk(local, request); len(disks) > 0 && hasOnlyEmptyLogs(dir) {
+		err := durable.FileSystem{}.MakeDir(dir)
+		for _, d := range disks {
+			err = errors.Join(err, undo.CreateDivergedBlockLog(durable.FileSystem{}, filepath.Join(dir, d.Name+divergedSuffix), d.Size))
+		}
+		if err != nil {
+			return fmt.Errorf("keep the blocks that the resync overwrites: %w", err)
+		}
+		s.closeLocked()
+		if err := s.Diverged.endRetention("the owner's disks were altered"); err != nil {
+			return err
+		}
+		retained = &records.DivergedBlockLog{Epoch: request.Alteration}
+	}
+	return s.guest.UpdateLocalState(func(p *records.LocalState) {
+		if p.Alteration = request.Alteration; retained != local.Retained {
+			p.Retained = retained
+		}
+	})
+}
+
+// findAlteration returns the last alteration, which may be an edit that no start or resync has noticed yet.
+func (s *Primary) findAlteration() uint64 {
+	if !s.guest.IsRunning() {
+		s.guest.Ledger().InvalidateModifiedImages()
+	}
+	return s.guest.Ledger().LastAlteration()
+}
+
+// AnnounceAlteration precedes a change of pair, after which no resync would tell the present partner of an alteration.
+func (s *Primary) AnnounceAlteration() error {
+	if s.guest.State().Record().OwnProtection().Level == specs.ProtectNone {
+		return nil
+	}
+	altered := records.AlteredSeat{Seat: s.guest.State().Seat(), Alteration: s.findAlteration()}
+	if altered.Alteration == 0 {
+		return nil
+	}
+	return s.guest.UpdateRecord(func(r *records.Guest) { r.AddAlteredSeat(altered) })
+}
+
+// retainIfSeatWasAltered precedes the deletion or the reuse of an ended seat's replica. The caller must hold s.replicaMu.
+func (s *Secondary) retainIfSeatWasAltered() error {
+	now := s.guest.State()
+	for _, altered := range slices.Backward(now.Record().AlteredSeats) {
+		if local := now.LocalState(); altered.Seat == local.Seat && local.Prepared != 0 {
+			return s.retainBeforeAlteration(records.OpenReplicaRequest{Alteration: altered.Alteration, Disks: local.Disks})
+		}
+	}
+	return nil
+}
+
+// disksAtRisk returns this node's images whose content a resync would overwrite without saving it.
+func (s *Secondary) disksAtRisk(local records.LocalState, request records.OpenReplicaRequest) (disks []records.DiskSize) {
+	hasFailedOver := local.Epoch != 0 && s.reusableSwitchoverPoint(local, request) == nil && !s.areLeftDisksSuperseded(local, request)
+	if hasFailedOver || local.Retained != nil && !local.Retained.Resynced || local.Seed || !local.HasDisks() {
+		return nil
+	}
+	for _, d := range request.Disks {
+		if size, ok := imageSize(s.replicaImage(d.Name)); ok && size > 0 {
+			disks = append(disks, records.DiskSize{Name: d.Name, Size: size})
+		}
+	}
+	return disks
+}
+
+// hasOnlyEmptyLogs reports whether a directory of diverged disks is missing or holds no data.
+func hasOnlyEmptyLogs(dir string) bool {
+	entries, err := os.ReadDir(dir)
+	return errors.Is(err, os.ErrNotExist) || err == nil && !slices.ContainsFunc(entries, func(entry os.DirEntry) bool {
+		return !undo.IsDivergedBlockLogEmpty(filepath.Join(dir, entry.Name()))
+	})
+}
+
+// finishAlteration follows the resync of an alteration. If that has overwritten nothing, as after a chmod, nothing is retained.
+func (s *DivergedStore) finishAlteration(number uint64) error {
+	defer s.host.Peers.TriggerSync()
+	if name := s.guest.Name(); !hasOnlyEmptyLogs(s.divergedDir(number)) {
+		s.host.Journal.Record(events.Warning, "replica-overwritten", name, fmt.Sprintf("the replica of %s has followed disks that changed outside of "+
+			"replication; `vmctl vm diverged %s --export %d` on node %s recovers its previous content", name, name, number, s.guest.NodeName()))
+		return nil
+	}
+	if err := s.stopLogging(); err != nil {
+		return err
+	}
+	return os.RemoveAll(s.divergedDir(number))
+}
