@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"runtime"
 	"syscall"
 	"testing"
 	"time"
@@ -25,5 +26,22 @@ func TestKernelStopsTheGuestOfAHungGuard(t *testing.T) {
 		}
 		b.renew(NoLeaseDeadline)
 		b.waitForTicks()
+	}
+}
+
+func TestGuardThatHungDuringARenewalDoesNotThaw(t *testing.T) {
+	runtime.LockOSThread() // spawn ties the child to this thread
+	l := LaunchConfig{Argv: []string{"sleep", "60"}, LogPath: t.TempDir() + "/log", DeadlineNS: 1}
+	g, _ := newTestLoop(t, &l)
+	var err error
+	if g.child, err = spawn(&l); err != nil {
+		t.Fatal(err)
+	}
+	defer g.waitAndReap()
+	defer g.kill(ReasonKilled)
+	g.enforceLease(1)
+	g.lease.deadline = 2
+	if g.applyDeadline(); !g.frozen {
+		t.Error("the guest was thawed for a deadline that has passed")
 	}
 }

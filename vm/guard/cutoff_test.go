@@ -23,4 +23,10 @@ func TestCutoffFollowsTheLease(t *testing.T) {
 			t.Errorf("after a renewal until %d, the cutoff is %d (%v), want %d", step[0], cutoff, err, step[1])
 		}
 	}
+	b.renew(later)
+	_ = b.client.Kill(t.Context())
+	b.waitForExit()
+	if err := m.Lookup(uint32(0), &later); later != NoLeaseDeadline {
+		t.Errorf("the guest has left the cutoff %d on its taps (%v)", later, err)
+	}
 }

@@ -155,7 +155,7 @@ func (g *eventLoop) enforceLease(now int64) {
 	g.frozen = true
 	g.freezes++
 	g.freezeNS = boottime.NowNS() - g.lease.deadline
-	g.backstop.stopTimers() // they repeat, and could race with a thaw
+	defer g.backstop.stopTimers() // they repeat, and could race with a thaw
 	g.unprotectMemory()
 	switch {
 	case g.exitReason != "":
@@ -197,6 +197,10 @@ func (g *eventLoop) applyDeadline() {
 		// This cannot happen with a valid descriptor and time. Without a timer the lease would not
 		// be enforced, so the guest must not run.
 		g.kill(ReasonKilled)
+		return
+	}
+	if now := boottime.NowNS(); g.lease.isExpired(now) { // the guard has hung meanwhile
+		g.enforceLease(now)
 		return
 	}
 	if g.frozen || mayBeStopped {

@@ -121,6 +121,9 @@ func (g *eventLoop) finish(logOffset int64) ExitRecord {
 		g.status, g.reaped = g.waitAndReap()
 	}
 	g.background.close()
+	if !g.frozen { // release 0.3.0 would leave the filter on a tap that it uses again
+		g.backstop.cutoff.Store(NoLeaseDeadline)
+	}
 	g.backstop.close()
 	g.child.close()
 	g.close()

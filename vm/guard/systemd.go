@@ -14,6 +14,7 @@ import (
 	"github.com/coreos/go-systemd/v22/dbus"
 	godbus "github.com/godbus/dbus/v5"
 
+	"vmctl/vm/disk"
 	"vmctl/vm/stoporder"
 	"vmctl/vm/wait"
 )
@@ -65,9 +66,12 @@ func unitName(uuid string) string {
 // UnitCgroup returns the directory of the cgroup of a guest's QEMU, or "" unless that cgroup belongs to the guest's own unit.
 func UnitCgroup(qemuPID int, uuid string) string {
 	memberships, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", qemuPID))
-	path, isUnified := strings.CutPrefix(strings.TrimSpace(string(memberships)), "0::")
-	if !isUnified || filepath.Base(path) != unitName(uuid) {
+	_, path, _ := strings.Cut("\n"+string(memberships), "\n0::")
+	if path, _, _ = strings.Cut(path, "\n"); filepath.Base(path) != unitName(uuid) {
 		return ""
+	}
+	if hybrid := filepath.Join("/sys/fs/cgroup/unified", path); !disk.IsMissing(hybrid) {
+		return hybrid
 	}
 	return filepath.Join("/sys/fs/cgroup", path)
 }

@@ -17,12 +17,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/link"
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/api"
 	"vmctl/packaging/lab"
 	"vmctl/packaging/lab/container"
 	packages "vmctl/packaging/package"
+	"vmctl/vm/guard"
 )
 
 // checkRunning returns a check that the guest is running on h.
@@ -238,6 +241,26 @@ func TestSystemd(t *testing.T) {
 			return checkOOMDOmit(string(group))
 		}},
 	})
+}
+
+// TestUserNetworkingIsTiedToTheLease looks at the cgroup of a guest's systemd unit.
+func TestUserNetworkingIsTiedToTheLease(t *testing.T) {
+	runFaults(t, currentBinary, formWithSystemdHost, []fault{{name: "in a unit", reproduce: func(s *site) string {
+		_, err := s.debian.InstallPackage(s.t.Context(), s.upgradePackage)
+		s.must(err)
+		s.debianShell("vmctl vm create web --memory 32M --nic user,forward=tcp:127.0.0.1:8080:80 --start")
+		s.debianShell("timeout 10 bash -c ': </dev/tcp/127.0.0.1/8080'")
+		id := userDisk{site: s, guest: "web"}.show(s.A).UUID
+		cgroup, err := os.Open(guard.UnitCgroup(s.A.QEMUPID(s.t.Context(), id), id))
+		s.must(err)
+		defer cgroup.Close()
+		found, err := link.QueryPrograms(link.QueryOptions{Target: int(cgroup.Fd()), Attach: ebpf.AttachCGroupInetEgress})
+		if err != nil || len(found.Programs) != 1 {
+			return fmt.Sprintf("the unit has the filters %+v (%v): %s", found, err,
+				s.debianShell("journalctl -u vmctl -n 10; cat /var/lib/vmctl/guests/%s/qemu.log", id))
+		}
+		return ""
+	}}})
 }
 
 // checkOOMDOmit returns a problem unless the cgroup has the attribute user.oomd_omit=1, which

@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -34,6 +35,7 @@ type step struct {
 var (
 	detectKVMStep     = step{"the proof of the accelerator", (*pair).checkKVMDetected}
 	selftestStep      = step{"the self-test", (*pair).checkSelftest}
+	backstopStep      = step{"the kernel's backstop", (*pair).checkBackstop}
 	fastPathStep      = step{"two CPUs, a screen, vhost-net and swap", (*pair).checkFastPath}
 	readOnlyGuestStep = step{"a guest with a SynIC that only reads", (*pair).checkReadOnlyGuest}
 )
@@ -45,6 +47,7 @@ var suites = map[string][]step{
 	"bookworm": {
 		detectKVMStep,
 		selftestStep,
+		backstopStep,
 		{"a protected guest", (*pair).startProtectedGuest},
 		{"a power cut with a standby", (*pair).checkFailoverWithStandby},
 		{"the clock after a resume", (*pair).checkClock},
@@ -59,7 +62,7 @@ var suites = map[string][]step{
 		readOnlyGuestStep,
 		{"limits by cgroup v2, and a CPU that comes and goes", (*pair).checkLimits},
 	},
-	"trixie": {detectKVMStep, selftestStep, fastPathStep, readOnlyGuestStep},
+	"trixie": {detectKVMStep, selftestStep, backstopStep, fastPathStep, readOnlyGuestStep},
 }
 
 // selectedSteps returns the steps of the chosen suite that match -kvm.steps. The first KVM step,
@@ -172,6 +175,33 @@ func (p *pair) checkSelftest() {
 			p.Fail()
 		}
 	}
+}
+
+// checkBackstop stops the agent and the guard of an idle guest, so that only this kernel can stop it.
+func (p *pair) checkBackstop() {
+	p.awaitCPUReports()
+	v, err := p.A.CreateFirmwareGuest(p.Context(), "idle", "--protection", "restart", "--nic", "bridge=br0", "--start")
+	p.must(err)
+	_, err = p.WaitUntilProtected(p.Context(), 1, waitTimeout)
+	p.must(err)
+	qemu := p.A.QEMUPID(p.Context(), v.UUID)
+	parent, err := lab.ParentPID(qemu)
+	p.must(err)
+	p.must(errors.Join(p.A.SignalAgent(syscall.SIGSTOP), lab.SignalProcess(parent, syscall.SIGSTOP)))
+	p.must(lab.Eventually(p.Context(), waitTimeout, func() error {
+		if p.B.QEMUPID(p.Context(), v.UUID) == 0 {
+			return errors.New("the guest has not failed over")
+		}
+		return nil
+	}))
+	if log := lab.TailFile(p.A.AgentLogPath(), 200); !guard.IsProcessStopped(qemu) || strings.Contains(log, "will not drop") {
+		p.Errorf("the old copy is not stopped, or has no filter: %s", log)
+	}
+	p.must(errors.Join(lab.SignalProcess(parent, syscall.SIGCONT), p.A.SignalAgent(syscall.SIGCONT)))
+	_, err = p.WaitUntilProtected(p.Context(), 1, waitTimeout)
+	p.must(err)
+	_, err = p.B.RunVmctl(p.Context(), "vm", "rm", "idle", "--force")
+	p.must(err)
 }
 
 func (p *pair) checkKVMDetected() {
