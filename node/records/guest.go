@@ -230,6 +230,8 @@ func (v GuestRecordVersion) NewerThan(other GuestRecordVersion) bool {
 // AlteredSeat tells a former partner not to delete a replica that has not followed an alteration; see OpenReplicaRequest.Alteration.
 type AlteredSeat struct {
 	Seat       uint64 `msgpack:"seat"`
+	Epoch      uint64 `msgpack:"epoch"`
+	Partner    string `msgpack:"partner"`
 	Alteration uint64 `msgpack:"alteration"`
 }
 

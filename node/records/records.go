@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/node/replication/ledger"
 	"vmctl/store"
 )
 
@@ -110,6 +111,33 @@ type DivergedBlockLog struct {
 	Diverged int64  `msgpack:"diverged"` // size of the diverged blocks in bytes
 	// BootID identifies the host boot during which blocks are added to the log without fsync.
 	BootID string `msgpack:"boot_id,omitempty"`
+	// Previous is the log that ended when this one began. Its disks are this one's with its own blocks applied.
+	Previous *DivergedBlockLog `msgpack:"previous,omitempty"`
+}
+
+// AwaitsAlteration reports whether the log belongs to an alteration whose resync has yet to finish.
+func (l *DivergedBlockLog) AwaitsAlteration() bool {
+	return l != nil && l.Epoch >= ledger.FirstAlteration && !l.Resynced
+}
+
+// ChainTo returns the epochs of the logs that lead from the replica back to an epoch's disks, newest first, or nil if none do.
+func (l *DivergedBlockLog) ChainTo(epoch uint64) (chain []uint64) {
+	for ; l != nil; l = l.Previous {
+		if chain = append(chain, l.Epoch); l.Epoch == epoch {
+			return chain
+		}
+	}
+	return nil
+}
+
+// After returns the logs that are newer than that of an epoch.
+func (l *DivergedBlockLog) After(epoch uint64) *DivergedBlockLog {
+	if l == nil || l.Epoch == epoch {
+		return nil
+	}
+	newer := *l
+	newer.Previous = l.Previous.After(epoch)
+	return &newer
 }
 
 // DiskSize is the size of a disk in bytes.

@@ -65,7 +65,7 @@ func (s *DivergedStore) List() ([]records.DivergedDisks, error) {
 			return nil, fmt.Errorf("read the diverged disks: %w", err)
 		}
 		retained := s.guest.State().LocalState().Retained
-		k.Inexact = k.Blocks && (retained == nil || retained.Epoch != epoch)
+		k.Inexact = k.Blocks && retained.ChainTo(epoch) == nil
 		list = append(list, k)
 	}
 	slices.SortFunc(list, func(a, b records.DivergedDisks) int { return cmp.Compare(b.Epoch, a.Epoch) })
@@ -130,8 +130,8 @@ func (s *DivergedStore) Remove(diverged records.DivergedDisks, reason string) er
 		name, diverged.Epoch, diverged.Path, diverged.Since.Format(time.DateTime), diverged.Bytes>>20, reason)
 	s.host.Journal.Record(events.Warning, "kept-removed", name, text)
 	s.host.Journal.Flush()
-	if now := s.guest.State(); now.LocalState().Retained != nil && now.LocalState().Retained.Epoch == diverged.Epoch {
-		if err := s.stopRetaining(); err != nil {
+	if s.guest.State().LocalState().Retained.ChainTo(diverged.Epoch) != nil {
+		if err := s.stopRetaining(diverged.Epoch); err != nil {
 			return fmt.Errorf("remove the diverged disks: %w", err)
 		}
 	}
@@ -145,17 +145,17 @@ func (s *DivergedStore) Remove(diverged records.DivergedDisks, reason string) er
 	return nil
 }
 
-func (s *DivergedStore) stopRetaining() error {
+func (s *DivergedStore) stopRetaining(epoch uint64) error {
 	s.replicaMu.Lock()
 	defer s.replicaMu.Unlock()
-	return s.stopLogging()
+	return s.dropLog(epoch)
 }
 
-func (s *DivergedStore) stopLogging() error {
-	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Retained = nil }); err != nil {
+func (s *DivergedStore) dropLog(epoch uint64) error {
+	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Retained = p.Retained.After(epoch) }); err != nil {
 		return err
 	}
-	if replica := s.guest.State().Replica(); replica != nil {
+	if replica := s.guest.State().Replica(); replica != nil && s.guest.State().LocalState().Retained == nil {
 		replica.StopLoggingDivergedBlocks()
 	}
 	return nil

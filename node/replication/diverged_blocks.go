@@ -1,7 +1,6 @@
 package replication
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -137,7 +136,7 @@ func (s *DivergedStore) blockLog(local records.LocalState, name string) string {
 // writes that the new owner never received. For an alteration, that matters only until all differing blocks are in the logs.
 func (s *DivergedStore) hasUnreplicatedWrites(epoch uint64) bool {
 	if retained := s.guest.State().LocalState().Retained; epoch >= ledger.FirstAlteration {
-		return retained != nil && retained.Epoch == epoch && !retained.Resynced
+		return retained.AwaitsAlteration() && retained.Epoch == epoch
 	}
 	return disk.IsMissing(filepath.Join(s.divergedDir(epoch), inSyncMarker))
 }
@@ -174,13 +173,14 @@ func (s *DivergedStore) retention(local records.LocalState) *checkpoint.Diverged
 			isCurrent := false
 			err := s.guest.UpdateLocalState(func(p *records.LocalState) {
 				if isCurrent = p.Retained != nil && p.Retained.Epoch == r.Epoch; isCurrent {
+					r.Previous = p.Retained.Previous // a user may have removed it
 					p.Retained = new(r)
 				}
 			})
 			if err != nil || !isCurrent || r.Epoch < ledger.FirstAlteration {
 				return err
 			}
-			return s.finishAlteration(r.Epoch)
+			return s.finishAlteration(r)
 		},
 		OnLogFailure: func(why error) error {
 			if now := s.guest.State().LocalState().Retained; now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) {
@@ -254,11 +254,11 @@ func (s *Secondary) rescueDiverged(name string) error {
 		removed := "the replica of disk " + name + " was removed"
 		// Until the resync has moved them into the log, only the image has the writes that a failover has rolled back.
 		hasUndoneWrites := !local.Retained.Resynced && s.guest.State().Record().KeptOf(local.Retained.Epoch) == records.KeptToCheckpoint
-		if !s.Diverged.hasUnreplicatedWrites(local.Retained.Epoch) && !hasUndoneWrites || isUserFile {
+		if !s.Diverged.hasUnreplicatedWrites(local.Retained.Epoch) && !hasUndoneWrites || isUserFile && !local.Retained.AwaitsAlteration() {
 			return s.Diverged.endRetention(removed)
 		}
-		err := errors.New("it is a thin volume")
-		if !disk.IsThinVolume(s.replicaImage(name)) {
+		err := errors.New("a thin volume or a path= file cannot be set aside")
+		if !isUserFile && !disk.IsThinVolume(s.replicaImage(name)) {
 			err = disk.DurableRenameNoReplace(s.replicaImage(name), image)
 		}
 		switch {
@@ -269,6 +269,7 @@ func (s *Secondary) rescueDiverged(name string) error {
 				err, s.guest.Name(), local.Retained.Epoch)
 		}
 		delete(s.opened, s.replicaDisk(name))
+		defer s.host.Peers.TriggerSync()
 		s.warn("disks-kept", fmt.Sprintf("disk %s of %s is retained in %s, because it may hold writes that no other copy has", name, s.guest.Name(), image))
 	}
 	file, err := os.OpenFile(image, os.O_RDWR, 0)
@@ -301,82 +302,13 @@ func (s *Secondary) rescueBeforeRemoval(wanted []records.DiskSize) error {
 	return nil
 }
 
-// Export writes a raw image into dir for each diverged disk that is stored as a block
-// log. It returns the new files and whether they match the old disks exactly.
-func (s *DivergedStore) Export(
-	ctx context.Context, diverged records.DivergedDisks, dir string, progress func(done, total int64),
-) (files []string, exact bool, err error) {
-	entries, err := os.ReadDir(diverged.Path)
-	if err != nil {
-		return nil, false, err
-	}
-	exact = true
-	for _, entry := range entries {
-		name, ok := strings.CutSuffix(entry.Name(), divergedSuffix)
-		if !ok {
-			continue
-		}
-		path := filepath.Join(dir, fmt.Sprintf("%s-%s-epoch-%d.%s", s.guest.Name(), name, diverged.Epoch, specs.FormatRaw))
-		base := s.exportBase(diverged, name)
-		exact = exact && base != ""
-		if err := s.exportDisk(ctx, filepath.Join(diverged.Path, entry.Name()), base, path, progress); err != nil {
-			return files, false, fmt.Errorf("export disk %s to %s: %w", name, path, err)
-		}
-		files = append(files, path)
-	}
-	retained := s.guest.State().LocalState().Retained
-	return files, exact && retained != nil && retained.Epoch == diverged.Epoch && !isFromEarlierBoot(*retained), nil
-}
-
-// exportBase returns the path of the raw image to which a log of diverged blocks is applied to
-// rebuild the old disk, or "" if there is no such image.
-func (s *DivergedStore) exportBase(k records.DivergedDisks, name string) string {
-	if rescued := filepath.Join(k.Path, name+"."+specs.FormatRaw); !disk.IsMissing(rescued) {
-		return rescued
-	}
-	if image := s.replicaImage(name); hasDisk(s.guest.State().LocalState().Disks, name) && !disk.IsMissing(image) {
-		return image
-	}
-	for _, d := range s.guest.Spec().Disks {
-		if file := s.guest.DiskFile(d); d.Name == name && file.Format == specs.FormatRaw && !disk.IsMissing(file.Path) {
-			return file.Path
-		}
-	}
-	return ""
-}
-
-func (s *DivergedStore) exportDisk(ctx context.Context, log, base, path string, progress func(done, total int64)) (err error) {
-	blocks, err := undo.OpenDivergedBlockLog(log)
-	if err != nil {
-		return err
-	}
-	defer blocks.Close()
-	if !disk.IsMissing(path) {
-		return os.ErrExist
-	}
-	image, err := os.OpenFile(path+".part", os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err = errors.Join(err, image.Close()); err != nil {
-			_ = os.Remove(image.Name())
-		}
-	}()
-	if base != "" {
-		if err := disk.CopySparse(ctx, base, image, blocks.OldDiskSize(), progress); err != nil {
-			return err
-		}
-	}
-	if err := errors.Join(blocks.RestoreOldBlocks(image), image.Sync()); err != nil {
-		return err
-	}
-	return disk.DurableRenameNoReplace(image.Name(), path)
-}
-
 // needsReplica reports whether the replica is the base of diverged blocks that hold the only
 // copy of acknowledged writes.
 func (s *DivergedStore) needsReplica(now state.State) bool {
-	retained := now.LocalState().Retained
-	return retained != nil && s.hasUnreplicatedWrites(retained.Epoch)
+	for r := now.LocalState().Retained; r != nil; r = r.Previous {
+		if s.hasUnreplicatedWrites(r.Epoch) {
+			return true
+		}
+	}
+	return false
 }

@@ -20,6 +20,9 @@ import (
 // retainBeforeAlteration starts the logs for an alteration that this node has not seen yet. The caller must hold s.replicaMu.
 func (s *Secondary) retainBeforeAlteration(request records.OpenReplicaRequest) error {
 	local := s.guest.State().LocalState()
+	if request.Alteration == 0 && !request.Grow { // a later owner knows nothing of it
+		request.Alteration = s.missedAlteration()
+	}
 	if request.Alteration == 0 || request.Alteration == local.Alteration {
 		return nil
 	}
@@ -33,10 +36,12 @@ func (s *Secondary) retainBeforeAlteration(request records.OpenReplicaRequest) e
 			return fmt.Errorf("keep the blocks that the resync overwrites: %w", err)
 		}
 		s.closeLocked()
-		if err := s.Diverged.endRetention("the owner's disks were altered"); err != nil {
-			return err
-		}
 		retained = &records.DivergedBlockLog{Epoch: request.Alteration}
+		if previous := s.guest.State().LocalState().Retained; previous != nil && !isFromEarlierBoot(*previous) {
+			retained.Previous = previous
+		} else {
+			s.Diverged.reportRetentionEnded(previous, "this host has rebooted")
+		}
 	}
 	return s.guest.UpdateLocalState(func(p *records.LocalState) {
 		if p.Alteration = request.Alteration; retained != local.Retained {
@@ -58,22 +63,24 @@ func (s *Primary) AnnounceAlteration() error {
 	if s.guest.State().Record().OwnProtection().Level == specs.ProtectNone {
 		return nil
 	}
-	altered := records.AlteredSeat{Seat: s.guest.State().Seat(), Alteration: s.findAlteration()}
+	now := s.guest.State()
+	altered := records.AlteredSeat{Seat: now.Seat(), Epoch: now.Epoch(), Partner: now.Partner(), Alteration: s.findAlteration()}
 	if altered.Alteration == 0 {
 		return nil
 	}
 	return s.guest.UpdateRecord(func(r *records.Guest) { r.AddAlteredSeat(altered) })
 }
 
-// retainIfSeatWasAltered precedes the deletion or the reuse of an ended seat's replica. The caller must hold s.replicaMu.
-func (s *Secondary) retainIfSeatWasAltered() error {
+// missedAlteration returns the last alteration before the end of the seat from which this node has its disks, or 0.
+func (s *Secondary) missedAlteration() uint64 {
 	now := s.guest.State()
+	local := now.LocalState()
 	for _, altered := range slices.Backward(now.Record().AlteredSeats) {
-		if local := now.LocalState(); altered.Seat == local.Seat && local.Prepared != 0 {
-			return s.retainBeforeAlteration(records.OpenReplicaRequest{Alteration: altered.Alteration, Disks: local.Disks})
+		if altered.Partner == s.guest.NodeName() && (local.Prepared != 0 && altered.Seat == local.Seat || local.Epoch != 0 && altered.Epoch > local.Epoch) {
+			return altered.Alteration
 		}
 	}
-	return nil
+	return 0
 }
 
 // disksAtRisk returns this node's images whose content a resync would overwrite without saving it.
@@ -99,14 +106,18 @@ func hasOnlyEmptyLogs(dir string) bool {
 }
 
 // finishAlteration follows the resync of an alteration. If that has overwritten nothing, as after a chmod, nothing is retained.
-func (s *DivergedStore) finishAlteration(number uint64) error {
+func (s *DivergedStore) finishAlteration(r records.DivergedBlockLog) error {
 	defer s.host.Peers.TriggerSync()
-	if name := s.guest.Name(); !hasOnlyEmptyLogs(s.divergedDir(number)) {
+	name, number := s.guest.Name(), r.Epoch
+	if !hasOnlyEmptyLogs(s.divergedDir(number)) {
 		s.host.Journal.Record(events.Warning, "replica-overwritten", name, fmt.Sprintf("the replica of %s has followed disks that changed outside of "+
 			"replication; `vmctl vm diverged %s --export %d` on node %s recovers its previous content", name, name, number, s.guest.NodeName()))
 		return nil
 	}
-	if err := s.stopLogging(); err != nil {
+	if r.Previous != nil { // it is exact only while the logging continues
+		return nil
+	}
+	if err := s.dropLog(number); err != nil {
 		return err
 	}
 	return os.RemoveAll(s.divergedDir(number))

@@ -59,14 +59,16 @@ func (s *Secondary) discardUnneededCopy() {
 	}
 	s.closeLocked()
 	err := os.RemoveAll(s.guest.Layout.BootFilesDir())
-	if local := now.LocalState(); local.Epoch != 0 && len(now.Record().Spec.LocalDisks()) > 0 && !s.guest.HasNextOwnerAllWrites(local.Epoch) {
+	if local := now.LocalState(); local.Epoch != 0 && len(now.Record().Spec.LocalDisks()) > 0 &&
+		(!s.guest.HasNextOwnerAllWrites(local.Epoch) || s.missedAlteration() != 0) {
 		if err = errors.Join(err, s.keepAsDiverged(local)); err != nil {
 			s.guest.Log.Warn("cannot set aside the disks of a guest that has left this node; will retry", "error", err)
 		}
 		return
 	}
 	if now.LocalState().HasDisks() {
-		if err = errors.Join(err, s.retainIfSeatWasAltered(), s.rescueBeforeRemoval(nil), s.guest.Ledger().Invalidate("")); err == nil {
+		err = errors.Join(err, s.retainBeforeAlteration(records.OpenReplicaRequest{Disks: now.LocalState().Disks}))
+		if err = errors.Join(err, s.rescueBeforeRemoval(nil), s.guest.Ledger().Discard()); err == nil {
 			err = errors.Join(s.RemoveReplica(), s.removeRelocated(now.LocalState()), os.RemoveAll(s.guest.Layout.DisksDir()))
 		}
 		if err == nil && !disk.IsMissing(s.guest.Layout.State) { // files that a power cut brings back would belong to nobody
@@ -111,7 +113,7 @@ func (s *Secondary) isCopyUnneeded() bool {
 // keepAsDiverged sets the disks from which the guest ran here aside, on a node that gets no replica. A file that
 // the user supplied (path=) stays in place, and is never overwritten. It can be repeated until its result is stored.
 func (s *Secondary) keepAsDiverged(local records.LocalState) error {
-	if err := s.guest.Ledger().Invalidate(""); err != nil {
+	if err := s.guest.Ledger().Discard(); err != nil {
 		return err
 	}
 	if len(local.Relocated) > 0 && disk.IsMissing(s.divergedDir(local.Epoch)) { // the links to relocated disks need a directory

@@ -320,7 +320,10 @@ func (s *Secondary) closeIfImageLost() {
 func (s *Secondary) releaseLost() error {
 	if lost := s.lostImages(); len(lost) > 0 {
 		s.closeLocked()
-		err := errors.Join(s.RemoveReplica(), s.Diverged.endRetention(lost[0]+" was deleted or replaced"))
+		err := s.RemoveReplica()
+		if !s.guest.State().LocalState().Retained.AwaitsAlteration() { // the other disks still need their logs
+			err = errors.Join(err, s.Diverged.endRetention(lost[0]+" was deleted or replaced"))
+		}
 		for _, path := range lost {
 			err = errors.Join(err, checkpoint.DiscardUndoLogs(path))
 		}
@@ -379,7 +382,8 @@ func (s *Secondary) clearForReplica(local records.LocalState, request records.Op
 	}
 	if s.guest.FailoverKeptAllWrites(local.Epoch) {
 		var marker []byte
-		if s.guest.HasNextOwnerAllWrites(local.Epoch) && len(local.UserFiles) == 0 && !s.mayHaveInternalSnapshots() {
+		isAltered := request.Alteration != 0 || s.missedAlteration() != 0
+		if !isAltered && s.guest.HasNextOwnerAllWrites(local.Epoch) && len(local.UserFiles) == 0 && !s.mayHaveInternalSnapshots() {
 			marker = []byte(supersededText)
 		}
 		if err := os.WriteFile(filepath.Join(disks, inSyncMarker), marker, 0o600); err != nil {

@@ -274,7 +274,7 @@ func (s *Secondary) prepareSeed(ctx context.Context, from ha.NodeID, request rec
 		return nil, refuse(model.Conflict, "%s", s.unmountedDisk())
 	}
 	s.guest.Log.Info("the owner opens a seed", "seed", s.guest.NodeName(), "guest", s.guest.ID)
-	if err := s.retainIfSeatWasAltered(); err != nil {
+	if err := s.retainBeforeAlteration(request); err != nil {
 		return nil, err
 	}
 	return s.reconcile(ctx, request)

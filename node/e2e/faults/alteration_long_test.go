@@ -8,26 +8,28 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
 	"vmctl/packaging/lab"
 )
 
-// expectOverwritten returns a problem unless h has as many overwritten replicas as given, the newest with this content of the disk data.
-func (u userDisk) expectOverwritten(h *lab.Host, count int, content []byte) string {
+// expectOverwritten returns a problem unless h's diverged disks have these contents of the disk data, newest first.
+func (u userDisk) expectOverwritten(h *lab.Host, contents ...[]byte) string {
 	return u.eventually(20*time.Second, func() string {
 		kept, dir := u.show(h).Kept, u.t.TempDir()
-		if len(kept) != count || u.lastEvent(h, "replica-overwritten").Message == "" {
+		if len(kept) != len(contents) || u.lastEvent(h, "replica-overwritten").Message == "" {
 			return fmt.Sprintf("the diverged disks are %+v, or no event names them", kept)
 		}
-		u.vmctl(h, "vm", "diverged", u.guest, "--export", fmt.Sprint(kept[0].Epoch), "--to", dir)
-		for _, path := range []string{filepath.Join(dir, fmt.Sprintf("%s-data-epoch-%d.raw", u.guest, kept[0].Epoch)), filepath.Join(kept[0].Path, "data.raw")} {
-			if image, _ := os.ReadFile(path); bytes.Equal(image, content) {
-				return ""
+		for i, k := range kept {
+			u.vmctl(h, "vm", "diverged", u.guest, "--export", fmt.Sprint(k.Epoch), "--to", dir)
+			exported, _ := os.ReadFile(filepath.Join(dir, fmt.Sprintf("%s-data-epoch-%d.raw", u.guest, k.Epoch)))
+			if whole, _ := os.ReadFile(filepath.Join(k.Path, "data.raw")); !bytes.Equal(append(exported, whole...), contents[i]) {
+				return fmt.Sprint("the content of ", k.Path, " is lost")
 			}
 		}
-		return "the previous content is lost"
+		return ""
 	})
 }
 
@@ -50,34 +52,57 @@ func TestAlteredImagesLoseNoData(t *testing.T) {
 			_, err = image.WriteAt([]byte("rot"), 70000)
 			s.must(cmp.Or(err, image.Close()))
 			s.vmctl(s.A, "vm", "verify", u.guest)
-			return u.expectOverwritten(s.B, 1, dataOf(u.guest))
+			return u.expectOverwritten(s.B, dataOf(u.guest))
 		}},
 		{name: "a qcow2 image loses clusters before a start", reproduce: func(s *site) string {
 			u := create(s, "holed", "qcow2")
 			defer u.remove()
 			u.runTool("qemu-io", "-c", "write -z 0 512k", u.path)
 			u.mustRun(s.A, "vm", "start", u.guest)
-			return u.expectOverwritten(s.B, 1, dataOf(u.guest))
+			return u.expectOverwritten(s.B, dataOf(u.guest))
 		}},
-		{name: "two edits and a migration follow each other", reproduce: func(s *site) string {
+		{name: "two edits follow each other", reproduce: func(s *site) string {
 			u := create(s, "twice", "raw")
-			s.must(os.WriteFile(u.path, dataOf("first"), 0))
-			awaitResyncs(u, 2)
-			problem := u.expectOverwritten(s.B, 1, dataOf(u.guest))
-			s.must(os.WriteFile(u.path, dataOf("second"), 0))
+			first := append([]byte("edit"), dataOf(u.guest)[4:]...)
+			for i, content := range [][]byte{first, dataOf("second")} {
+				s.must(os.WriteFile(u.path, content, 0))
+				awaitResyncs(u, 2+i)
+			}
+			defer u.mustRun(s.A, "migrate", u.guest)
+			return u.expectOverwritten(s.B, first, dataOf(u.guest))
+		}},
+		{name: "the replica has lost another disk", reproduce: func(s *site) string {
+			u := create(s, "halved", "raw")
+			s.must(cmp.Or(os.WriteFile(u.path, dataOf("edit"), 0), os.Remove(filepath.Join(filepath.Dir(u.ledgerPath(s.B)), "disks", "disk0.raw"))))
+			return u.expectOverwritten(s.B, dataOf(u.guest))
+		}},
+		{name: "the replica is a user's file, and would shrink", reproduce: func(s *site) string {
+			u := userDisk{site: s, guest: "own", path: s.writeFile("own.raw", string(dataOf("own")))}
+			u.mustRun(s.A, "vm", "create", u.guest, "--memory", "32M", "--disk", "format=raw,path="+u.path, "--protection", "restart")
+			defer u.remove()
 			u.mustRun(s.A, "migrate", u.guest)
-			return cmp.Or(problem, u.expectOverwritten(s.B, 2, dataOf("first")))
+			u.must(lab.Eventually(s.t.Context(), defaultTimeout, func() error { return hasSynced(s.t.Context(), s.B, u.guest, 1) }))
+			path := u.show(s.B).Disks[0].Path
+			s.must(cmp.Or(os.WriteFile(path+".old", make([]byte, 1<<19), 0o600), os.Rename(path+".old", path)))
+			u.mustRun(s.B, "vm", "start", u.guest)
+			return s.eventually(30*time.Second, func() string {
+				image, _ := os.ReadFile(u.path)
+				if out, _ := s.vmctl(s.B, "vm", "show", u.guest); !strings.Contains(out, "--export") || !bytes.Equal(image, dataOf("own")) {
+					return "the resync is not refused: " + out
+				}
+				return ""
+			})
 		}},
 		{name: "an edit follows a migration", reproduce: func(s *site) string {
 			u := create(s, "moved", "raw")
 			u.mustRun(s.A, "migrate", u.guest)
 			s.must(os.WriteFile(u.show(s.B).Disks[1].Path, dataOf("edit"), 0))
-			return u.expectOverwritten(s.A, 1, dataOf(u.guest))
+			return u.expectOverwritten(s.A, dataOf(u.guest))
 		}},
 		{name: "an older and smaller image returns", reproduce: func(s *site) string {
 			u := create(s, "older", "raw")
 			s.must(cmp.Or(os.WriteFile(u.path+".old", dataOf("old")[:1<<19], 0o600), os.Rename(u.path+".old", u.path)))
-			return u.expectOverwritten(s.B, 1, dataOf(u.guest))
+			return u.expectOverwritten(s.B, dataOf(u.guest))
 		}},
 		{name: "only the mode changes", reproduce: func(s *site) string {
 			u := create(s, "touched", "raw")
@@ -98,7 +123,7 @@ func TestAlteredImagesLoseNoData(t *testing.T) {
 			})
 			s.reboot(s.B, func() { s.reboot(s.A, func() {}) })
 			awaitResyncs(u, 2)
-			return u.expectOverwritten(s.B, 1, dataOf(u.guest))
+			return u.expectOverwritten(s.B, dataOf(u.guest))
 		}},
 	})
 }

@@ -132,8 +132,27 @@ func TestOnlyIntactCopyIsNotMovedAway(t *testing.T) {
 
 	c.must(os.Truncate(till.Disks[0].Path, 4<<20)) // now it passes for an edit
 	c.awaitStoppedReplica(c.Node("c"))
-	c.expectOutput(c.B, "events --vm till", "copy-removed")
+	c.expectOutput(c.B, "vm diverged till", "images")
 	if till, err = c.B.API().VM(t.Context(), "till"); err != nil || len(till.Kept) != 1 || till.Kept[0].Bytes < 3<<20 {
 		t.Errorf("the lost data is not retained: %+v (%v)", till.Kept, err)
+	}
+}
+
+// TestLeftDisksOutlastAnEdit edits a guest while the host that it has just left is down. That host has the only intact copy.
+func TestLeftDisksOutlastAnEdit(t *testing.T) {
+	c := newCluster(t, 3)
+	c.run(c.B, "--node b vm create till --memory 32M --protection restart --replica-on a --disk size=4M")
+	c.run(c.B, "migrate till --to a")
+	c.powerCut(c.B)
+	c.waitNoticed()
+	till, err := c.A.API().VM(t.Context(), "till")
+	c.must(err)
+	c.must(lab.WriteRandomBootDisk(till.Disks[0].Path, 4<<20, 4<<20))
+	c.runSoon(c.A, "vm set till --replica-on c")
+	c.awaitStoppedReplica(c.Node("c"))
+	c.powerOn(c.B)
+	c.expectOutput(c.B, "vm diverged till", "images")
+	if marker, _ := os.ReadFile(filepath.Join(c.B.StateDir(), "guests", till.UUID, "kept-epoch-1", ".whole")); len(marker) > 0 {
+		t.Errorf("the disks are marked %q, and will be pruned", marker)
 	}
 }

@@ -104,8 +104,8 @@ func (l *Ledger) decode(raw []byte) (err error) {
 	return l.importChanges(r.Snapshots)
 }
 
-// encode returns the content of the ledger file, or nil if the ledger has neither a generation ID
-// nor a tracked snapshot.
+// encode returns the content of the ledger file, or nil if the ledger has no generation ID,
+// tracked snapshot or alteration.
 func (l *Ledger) encode(promoted bool) ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -115,7 +115,7 @@ func (l *Ledger) encode(promoted bool) ([]byte, error) {
 	}
 	l.Saved = time.Now().UnixNano()
 	r := record{l.opts.Guest, l.header, l.disks, l.outOfSync.encode(), l.unconfirmed.encode(), l.exportChanges(nil, nil)}
-	if l.Generation == "" && l.Proposed == "" && len(r.Snapshots) == 0 {
+	if l.Generation == "" && l.Proposed == "" && len(r.Snapshots) == 0 && l.Alteration == 0 {
 		return nil, nil
 	}
 	body, err := msgpack.Marshal(r)

@@ -150,6 +150,11 @@ func (l *Ledger) Invalidate(reason string) error {
 	return l.update(func() bool { l.reset(reason); return true })
 }
 
+// Discard deletes the ledger, before its images are deleted or set aside.
+func (l *Ledger) Discard() error {
+	return l.update(func() bool { l.reset(""); l.Alteration = 0; return true })
+}
+
 // DropGeneration durably drops the generation ID, which forces a full resync, but keeps the changed
 // blocks of snapshots. Use it when this host's disks are intact but their differences from the
 // other host's disks are unknown.

@@ -44,3 +44,13 @@ func TestEditsAreReportedUntilTheNextResync(t *testing.T) {
 		t.Fatalf("a missing image counts as edited: %v, %v", edited, err)
 	}
 }
+
+func TestAlterationOutlastsTheAgent(t *testing.T) {
+	c := newCopy(t)
+	must(t, c.InvalidateAsAltered("a difference"))
+	number := c.LastAlteration()
+	must(t, c.Invalidate("another reason"))
+	if c.restart(); c.LastAlteration() != number || number < FirstAlteration {
+		t.Errorf("the alteration %d has become %d", number, c.LastAlteration())
+	}
+}
