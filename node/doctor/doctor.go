@@ -272,7 +272,7 @@ func checkDirtyTracking(mode uffd.WriteFaultMode, err error) Finding {
 func checkLeaseBackstop(unsupported error) Finding {
 	if unsupported != nil {
 		return Finding{GradeWarning, "lease backstop", oneLine(unsupported),
-			"the kernel cannot stop a guest while vmctl's processes hang; run vmctl as root, and allow it perf_event_open and bpf"}
+			"the kernel cannot stop a guest while vmctl's processes hang; run vmctl as root, and allow it perf_event_open, bpf and pidfd_getfd"}
 	}
 	return Finding{GradeOK, "lease backstop", "the kernel stops a guest whose lease has expired", ""}
 }

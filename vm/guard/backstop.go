@@ -36,6 +36,9 @@ func (b *backstop) open() error { return errors.Join(b.openTimers(), b.openCutof
 
 // CheckBackstop returns why this host's kernel cannot enforce a lease by itself, or nil.
 func CheckBackstop() error {
+	if _, err := unix.PidfdGetfd(-1, 0, 0); err != unix.EBADF { // the agent gets the cutoff that way
+		return os.NewSyscallError("pidfd_getfd", err)
+	}
 	b := newBackstop()
 	defer b.close()
 	return b.open()

@@ -1,7 +1,10 @@
 package guard
 
 import (
+	"errors"
+	"fmt"
 	"runtime"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -43,5 +46,15 @@ func TestGuardThatHungDuringARenewalDoesNotThaw(t *testing.T) {
 	g.lease.deadline = 2
 	if g.applyDeadline(); !g.frozen {
 		t.Error("the guest was thawed for a deadline that has passed")
+	}
+}
+
+func TestCheckFindsForbiddenSystemCalls(t *testing.T) {
+	runtime.LockOSThread() // the filter ends with the thread
+	if err := errors.Join(CheckBackstop(), installSeccompFilter(true, false)); err != nil {
+		t.Fatal(err)
+	}
+	if err := CheckBackstop(); !strings.Contains(fmt.Sprint(err), "pidfd_getfd") {
+		t.Errorf("under the jail's filter, the check gives %v", err)
 	}
 }

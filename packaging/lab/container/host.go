@@ -27,7 +27,7 @@ for d in $groups; do mkdir -p "$d" && echo $$ >"$d/cgroup.procs"; done
 mkdir -p "$state/upper" "$state/work" "$state/root"
 mount -t overlay -o "lowerdir=$tree,upperdir=$state/upper,workdir=$state/work" overlay "$state/root"
 exec systemd-nspawn -q --register=no --keep-unit -D "$state/root" -M "$name" --boot --network-namespace-path="/run/netns/$name" \
-	--capability=all --system-call-filter='bpf perf_event_open' \
+	--capability=all --system-call-filter='bpf perf_event_open pidfd_getfd' \
 	--resolv-conf=off --timezone=off --console=pipe --bind=/dev/net/tun "$@"`
 
 // Host is a simulated test host that runs as a container with its own root file system.
