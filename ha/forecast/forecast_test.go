@@ -288,9 +288,10 @@ func TestAlarmSparesShortRisks(t *testing.T) {
 
 func TestHeadlineIsOnePlainSentence(t *testing.T) {
 	for reason, want := range map[string]string{
-		"web cannot fail over: b is full: write /srv: no space": "web cannot fail over: b is full",
-		"web is frozen: nobody confirms epoch 3":                "web is frozen",
-		"web is down. See the log":                              "web is down",
+		"web cannot fail over: b is full: write /srv: no space":  "web cannot fail over: b is full",
+		"web is frozen: nobody confirms epoch 3":                 "web is frozen",
+		"web would not work: nic 0: no such bridge: br1: add it": "web would not work: no such bridge, br1 (nic 0)",
+		"web is down. See the log":                               "web is down",
 	} {
 		if got := headline(reason); got != want {
 			t.Errorf("got %q, want %q", got, want)

@@ -53,8 +53,16 @@ func (s Site) Judge() (v Verdict) {
 func headline(reason string) string {
 	sentence, _, _ := strings.Cut(reason, ". ")
 	claim, causes, hasCause := strings.Cut(sentence, ": ")
-	cause, _, _ := strings.Cut(causes, ": ")
-	if !hasCause || strings.Contains(cause, "epoch") || strings.Count(cause, "(") != strings.Count(cause, ")") {
+	parts := strings.Split(causes, ": ")
+	label := ""
+	if len(parts) > 1 && len(strings.Fields(parts[0])) <= 2 { // such as "nic 0", which is no cause
+		label, parts = " ("+parts[0]+")", parts[1:]
+	}
+	cause := parts[0]
+	if len(parts) > 1 && !strings.Contains(parts[1], " ") { // the name of what is missing
+		cause += ", " + parts[1]
+	}
+	if cause += label; !hasCause || strings.Contains(cause, "epoch") || strings.Count(cause, "(") != strings.Count(cause, ")") {
 		return claim
 	}
 	return claim + ": " + cause
