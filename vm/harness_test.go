@@ -161,7 +161,7 @@ func (n *fakeNetwork) SetLink(tap string, to network.TapLinkState) error {
 	return nil
 }
 
-func (n *fakeNetwork) TieToLease(context.Context, vm.Guard, specs.Spec) error { return nil }
+func (n *fakeNetwork) TieToLease(context.Context, Guard, specs.Spec) error { return nil }
 
 func (n *fakeNetwork) ReleaseFromLease(string) error { return nil }
 

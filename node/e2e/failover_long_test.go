@@ -256,6 +256,7 @@ func TestTiming(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
 	b.setLeaseTime(b.A, "0.5s", 1)
 	b.waitSynced(b.A)
+	b.waitForStandby(b.A, b.B)
 	cut := b.powerCut(b.A)
 	if back := b.expectResumed(b.B, cut).FirstSeen.Sub(cut); back > 2500*time.Millisecond {
 		t.Errorf("with a lease of half a second the downtime was %v", back)

@@ -206,7 +206,7 @@ func storeSpec(ctx context.Context, g *guest.Guest, spec specs.Spec, pending *sp
 
 // checkCouldBeProtected refuses a protection that no partner could provide, before the guest changes its partner for it.
 func (e *Editor) checkCouldBeProtected(ctx context.Context, g *guest.Guest, old, spec specs.Spec) error {
-	if !e.Peers.Members.IsGrown() || old.Protection.Level != specs.ProtectNone || spec.Protection.Level == specs.ProtectNone {
+	if old.Protection.Level != specs.ProtectNone || spec.Protection.Level == specs.ProtectNone {
 		return nil
 	}
 	if !g.IsRunning() {
