@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cilium/ebpf"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
@@ -86,6 +87,8 @@ func TestExplicitFiltersSuppressTheDefault(t *testing.T) {
 
 // plainGuard is the guard of a QEMU that does not exist.
 type plainGuard struct{ Guard }
+
+func (plainGuard) DupCutoffMap(context.Context) (*ebpf.Map, error) { return nil, nil }
 
 func (plainGuard) QEMUPID() int { return 0 }
 

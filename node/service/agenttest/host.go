@@ -14,6 +14,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
+	"vmctl/vm/specs"
 )
 
 // Hypervisor launches fakeQEMUs. A test sets the hooks while no guest is starting or stopping.
@@ -127,6 +128,8 @@ func (q *fakeQEMU) Close() error                                    { return nil
 type noTaps struct{ vm.TapManager }
 
 func (noTaps) Remove(string) error { return nil }
+
+func (noTaps) TieToLease(context.Context, vm.Guard, specs.Spec) error { return nil }
 
 // Watchdog implements membership.Watchdog. The zero value is a host without one.
 type Watchdog struct {
