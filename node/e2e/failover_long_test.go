@@ -105,7 +105,7 @@ func TestGuardStopped(t *testing.T) {
 	}
 }
 
-// TestAgentAndGuardStopped leaves the lease to the kernel. The old copy must stand still, and its tap must send nothing, although
+// TestAgentAndGuardStopped leaves the lease to the kernel. The old copy must be frozen, and its tap must send nothing, although
 // it is still on the bridge.
 func TestAgentAndGuardStopped(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
