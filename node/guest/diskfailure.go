@@ -180,7 +180,7 @@ func (w *diskWatcher) assess(ctx context.Context, now time.Time) (failure string
 		failure = fmt.Sprintf("I/O to %s has hung for more than %v", stall.Path, timeout)
 		onShared = slices.ContainsFunc(w.Spec().SharedDisks(), func(d specs.Disk) bool { return filepath.Base(stall.Path) == d.Volume })
 	}
-	health := state.DiskHealth{Failure: failure, Stalled: stall.For >= suspectStall, SharedLost: w.shared.poolOutage(ctx, now)}
+	health := state.DiskHealth{Failure: failure, Stalled: stall.For >= suspectStall, SharedLost: w.shared.poolOutage(ctx, now, w.shared.poolProblem())}
 	if onShared {
 		health.Failure, health.SharedLost = "", failure
 	}

@@ -38,16 +38,22 @@ type sharedStorageWatcher struct {
 	refusedAt  time.Time              // when the partner could last not take the guest
 	busy       []vm.VirtqueuePosition // at sampledAt
 	sampledAt  time.Time
+	isHanging  bool // the last sample has found a request that Ceph does not complete
 	pausing    atomic.Bool
 	pauses     sync.WaitGroup
 }
 
-// poolOutage returns why a shared pool counts as lost, or "". librbd waits inside QEMU, where no system call
-// shows a hang, and an idle guest has no request that could hang.
-func (w *sharedStorageWatcher) poolOutage(ctx context.Context, now time.Time) (problem string) {
+// poolProblem returns why the last probe of one of the guest's shared pools has failed, or "".
+func (w *sharedStorageWatcher) poolProblem() (problem string) {
 	for _, d := range w.Spec().SharedDisks() {
 		problem = cmp.Or(problem, w.host.Pools.SharedProblem(d.Pool))
 	}
+	return problem
+}
+
+// poolOutage returns why a shared pool counts as lost, or "". librbd waits inside QEMU, where no system call
+// shows a hang, and an idle guest has no request that could hang.
+func (w *sharedStorageWatcher) poolOutage(ctx context.Context, now time.Time, problem string) string {
 	if problem == "" {
 		w.stuckSince = time.Time{}
 		if w.rbdHangs(ctx, now) {
@@ -65,10 +71,13 @@ func (w *sharedStorageWatcher) poolOutage(ctx context.Context, now time.Time) (p
 			w.requests, w.stuckSince = requests, now
 		}
 	}
-	if now.Sub(w.stuckSince) < w.diskTimeout() {
-		return ""
+	switch {
+	case now.Sub(w.stuckSince) >= w.diskTimeout():
+		return problem
+	case w.pausing.Load() && w.isHanging: // a slow probe does not end the hang
+		return rbdHang
 	}
-	return problem
+	return ""
 }
 
 const rbdHang = "Ceph answers, but does not complete the guest's requests; see `ceph health detail`"
@@ -76,18 +85,19 @@ const rbdHang = "Ceph answers, but does not complete the guest's requests; see `
 // rbdHangs reports whether a request has been in flight for the disk timeout, as in a Ceph cluster that is full
 // or has an inactive placement group.
 func (w *sharedStorageWatcher) rbdHangs(ctx context.Context, now time.Time) bool {
-	st := w.State()
 	if w.pausing.Load() {
-		return st.DiskHealth().SharedLost == rbdHang
+		return w.isHanging
 	}
-	if now.Sub(w.sampledAt) < w.diskTimeout() || st.LocalState().PostCopy != nil || !w.Spec().HasSharedDisks() || !w.Layout.CanOpenRBD() {
+	w.isHanging = false
+	if now.Sub(w.sampledAt) < w.diskTimeout() || w.State().LocalState().PostCopy != nil || !w.Spec().HasSharedDisks() || !w.Layout.CanOpenRBD() {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	before := w.busy
 	w.busy, w.sampledAt = w.machine.BusySharedQueues(ctx), now
-	return slices.ContainsFunc(w.busy, func(at vm.VirtqueuePosition) bool { return slices.Contains(before, at) })
+	w.isHanging = slices.ContainsFunc(w.busy, func(at vm.VirtqueuePosition) bool { return slices.Contains(before, at) })
+	return w.isHanging
 }
 
 // recover makes one attempt to end the outage for the guest, and reports whether the partner has taken the guest.
