@@ -1,16 +1,19 @@
 package replication
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/replication/undo"
 	"vmctl/store/durable"
+	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
 
@@ -50,24 +53,32 @@ func (s *Secondary) retainBeforeAlteration(request records.OpenReplicaRequest) e
 	})
 }
 
+// alterationTimeout keeps one guest's hanging storage from holding up the other guests' new replicas.
+const alterationTimeout = 10 * time.Second
+
 // findAlteration returns the last alteration, which may be an edit that no start or resync has noticed yet.
-func (s *Primary) findAlteration() uint64 {
-	if !s.guest.IsRunning() {
-		s.guest.Ledger().InvalidateModifiedImages()
-	}
-	return s.guest.Ledger().LastAlteration()
+func (s *Primary) findAlteration(ctx context.Context) (uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, alterationTimeout)
+	defer cancel()
+	return disk.WithinDeadline(ctx, "the images of "+s.guest.Name(), func() (uint64, error) {
+		if !s.guest.IsRunning() {
+			s.guest.Ledger().InvalidateModifiedImages()
+		}
+		return s.guest.Ledger().LastAlteration(), nil
+	})
 }
 
 // AnnounceAlteration precedes a change of pair, after which no resync would tell the present partner of an alteration.
-func (s *Primary) AnnounceAlteration() error {
+func (s *Primary) AnnounceAlteration(ctx context.Context) error {
 	if s.guest.State().Record().OwnProtection().Level == specs.ProtectNone {
 		return nil
 	}
 	now := s.guest.State()
-	altered := records.AlteredSeat{Seat: now.Seat(), Epoch: now.Epoch(), Partner: now.Partner(), Alteration: s.findAlteration()}
-	if altered.Alteration == 0 {
-		return nil
+	alteration, err := s.findAlteration(ctx)
+	if alteration == 0 {
+		return err
 	}
+	altered := records.AlteredSeat{Seat: now.Seat(), Epoch: now.Epoch(), Partner: now.Partner(), Alteration: alteration}
 	return s.guest.UpdateRecord(func(r *records.Guest) { r.AddAlteredSeat(altered) })
 }
 

@@ -115,6 +115,10 @@ func (s *Primary) copySeed(ctx context.Context, node string, options mirror.Seed
 	if err != nil {
 		return err
 	}
+	alteration, err := s.findAlteration(ctx)
+	if err != nil {
+		return err
+	}
 	options.Guest, options.Epoch, options.Disks, options.Ledger = s.guest.ID, began.Epoch(), disks, s.guest.Ledger()
 	seeder, err := mirror.NewSeeder(options, s.guest.Log.With("seed", node))
 	if err != nil {
@@ -127,7 +131,7 @@ func (s *Primary) copySeed(ctx context.Context, node string, options mirror.Seed
 	}
 	defer task.Start(ctx, func(ctx context.Context) { watchSeed(ctx, seeder, progress, fail) })()
 	request := records.OpenReplicaRequest{
-		Seed: true, Seat: began.Seat() + 1, Epoch: began.Epoch(), Disks: sizes, Alteration: s.findAlteration(),
+		Seed: true, Seat: began.Seat() + 1, Epoch: began.Epoch(), Disks: sizes, Alteration: alteration,
 		From: began.LocalState().From, Spec: began.Record().Revision(), Pools: s.replicaPools(),
 	}
 	for {

@@ -43,3 +43,15 @@ func TestRemovedDiskIsNoEdit(t *testing.T) {
 		t.Errorf("the remaining disk counts as edited: %t (error: %v)", edited, err)
 	}
 }
+
+// TestFailedDiskCountsAsAltered makes the partner save what it would lose to storage that has dropped writes.
+func TestFailedDiskCountsAsAltered(t *testing.T) {
+	g := statetest.NewGuest(t, "a")
+	if err := g.RecoverFromDiskFailure(t.Context()); err != nil || g.Ledger().LastAlteration() != 0 {
+		t.Fatalf("a healthy disk has the alteration %d (error: %v)", g.Ledger().LastAlteration(), err)
+	}
+	g.SetLocalState(records.LocalState{DiskFailure: "an I/O error"})
+	if err := g.RecoverFromDiskFailure(t.Context()); err != nil || g.Ledger().LastAlteration() == 0 {
+		t.Errorf("a failed disk has no alteration (error: %v)", err)
+	}
+}

@@ -204,7 +204,7 @@ func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRe
 		return false, err
 	}
 	move.Plan(func(r *operation.Record) { r.Destination = choice.Host })
-	if err := cmp.Or(g.Primary.AnnounceAlteration(), move.Store()); err != nil {
+	if err := cmp.Or(g.Primary.AnnounceAlteration(ctx), move.Store()); err != nil {
 		return false, err
 	}
 	if err := cmp.Or(t.Peers.SyncIfReachable(ctx, choice.Host), t.thirdVotes.Configure(ctx, choice.Host)); err != nil {
