@@ -94,6 +94,25 @@ func TestMaxSlowdownAcceptsZero(t *testing.T) {
 	}
 }
 
+func TestBusIsNotChangedPastAPendingDisk(t *testing.T) {
+	current := specs.Spec{Name: "web", Disks: []specs.Disk{{Name: "disk0"}}}
+	next, v := specs.EditDisks(current, -1, specs.Disk{Name: "disk1"}), exampleVM
+	v.Spec, v.Pending = current, specs.Differences(current, next)
+	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var reply any = v
+		if strings.HasSuffix(r.URL.Path, "/preview") {
+			reply = api.SpecPreview{Current: &current, Next: &next}
+		}
+		_ = json.NewEncoder(w).Encode(reply)
+	}), nil)
+	for flags, isRefused := range map[string]bool{"sata": true, "sata --pending": true, "disk1=sata": true, "disk0=sata": false, "virtio": false} {
+		code, _, stderr := run("", strings.Fields("vm set web --bus "+flags)...)
+		if (code != 0) != isRefused || strings.Contains(stderr, "disk rm web disk1") != isRefused {
+			t.Errorf("--bus %s: exit code %d, %s", flags, code, stderr)
+		}
+	}
+}
+
 // TestShowOutputIsValidSpec checks that `vm create -f` accepts the table and JSON output of `vm
 // show`.
 func TestShowOutputIsValidSpec(t *testing.T) {

@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"strings"
 
 	"github.com/urfave/cli/v2"
 
+	"vmctl/node/api"
 	"vmctl/vm/specs"
 )
 
@@ -68,13 +70,19 @@ func addDiskBusFields(c *cli.Context, guest string, fields map[string]any) error
 	if !c.IsSet("bus") {
 		return nil
 	}
-	spec, err := fetchSpec(c, guest)
+	spec, pendingDisks, err := fetchSpecAndPendingDisks(c, guest)
 	if err != nil {
 		return err
 	}
 	name, bus, singleDisk := strings.Cut(c.String("bus"), "=")
 	if !singleDisk {
 		bus = name
+	}
+	for _, d := range pendingDisks {
+		if (!singleDisk || d.Name == name) && cmp.Or(d.Bus, specs.BusVirtio) != bus {
+			return api.Errorf(api.Conflict, "change the bus of %s: its disk %s is only added at the next start", guest, d.Name).
+				WithHint("Remove that disk with `vmctl vm disk rm %s %s`, and add it again with bus=%s.", guest, d.Name, bus)
+		}
 	}
 	found := false
 	for i, d := range spec.Disks {
@@ -91,22 +99,31 @@ func addDiskBusFields(c *cli.Context, guest string, fields map[string]any) error
 
 // fetchSpec gets a guest's current spec from the agent. A command that changes one disk or CD drive
 // needs the spec, because it must send the whole list back. With --pending, the lists include their pending changes.
-func fetchSpec(c *cli.Context, guest string) (spec specs.Spec, err error) {
+func fetchSpec(c *cli.Context, guest string) (specs.Spec, error) {
+	spec, _, err := fetchSpecAndPendingDisks(c, guest)
+	return spec, err
+}
+
+// fetchSpecAndPendingDisks returns the disks that the next start adds separately, because a patch cannot list them.
+func fetchSpecAndPendingDisks(c *cli.Context, guest string) (spec specs.Spec, pendingDisks []specs.Disk, err error) {
 	agent := agentClient(c)
 	defer agent.Close()
 	v, err := agent.VM(c.Context, guest)
 	if err != nil {
-		return spec, err
+		return spec, nil, err
 	}
-	if c.Bool("pending") && len(v.Pending) > 0 {
+	if len(v.Pending) > 0 {
 		preview, err := agent.Preview(c.Context, guest, map[string]any{})
 		if err != nil {
-			return spec, err
+			return spec, nil, err
 		}
 		if next := preview.Next; next != nil {
-			next.Disks = next.Disks[:len(preview.Current.Disks)] // a patch cannot add disks
-			return *next, nil
+			existing := len(preview.Current.Disks)
+			if next.Disks, pendingDisks = next.Disks[:existing], next.Disks[existing:]; c.Bool("pending") {
+				return *next, pendingDisks, nil
+			}
 		}
 	}
-	return decodeSpec(v)
+	spec, err = decodeSpec(v)
+	return spec, pendingDisks, err
 }
