@@ -84,6 +84,7 @@ func TestPlanAndRun(t *testing.T) {
 				"guest till: disk disk0 keeps its size of 10GiB, because a disk cannot shrink", "guest old: it keeps disk disk0, which the file does not list",
 			},
 		},
+		"a disk that was moved is found where it is": {documents: lines{"name: old, disks: [{name: disk0, pool: slow, format: qcow2}]"}},
 		"a NIC keeps what the document omits": {
 			documents: lines{"name: till, nics: [{mac: '52:54:00:00:00:01', vlan: 8}]"},
 			changes:   lines{"update guest till nics.0.vlan=7>8"},

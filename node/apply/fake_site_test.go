@@ -22,7 +22,7 @@ type object = map[string]any
 var siteReplies = map[string]string{
 	"/v1/status": `{"node": {"name": "a"}, "cluster": {"members": [{"name": "c"}, {"name": "a"}, {"name": "b"}]}, "vms": [
 		{"name": "till", "uuid": "till-id", "owner": "a", "state": "running", "run": true, "disks": [{"pool": "fast"}]},
-		{"name": "old", "uuid": "old-id", "owner": "b", "state": "stopped", "disks": [{"pool": "slow"}]},
+		{"name": "old", "uuid": "old-id", "owner": "b", "state": "stopped", "disks": [{"name": "disk0", "pool": "slow", "format": "qcow2"}]},
 		{"name": "busy", "uuid": "busy-id", "owner": "b", "state": "running", "run": true},
 		{"name": "cold", "uuid": "cold-id", "owner": "c", "state": "frozen", "run": true},
 		{"name": "twin", "uuid": "twin1-id", "owner": "a", "state": "stopped"}, {"name": "twin", "uuid": "twin2-id", "owner": "b", "state": "stopped"}]}`,

@@ -126,7 +126,7 @@ func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, c
 ) (changes []Change, added []specs.Disk) {
 	listed, documented := map[string]bool{}, objects(d.fields["disks"])
 	known := slices.Concat(current.Disks, pending)
-	matches, ok := matchDisks(known, d.Disks)
+	matches, ok := matchDisks(known, d.Disks, v.Disks)
 	if !ok {
 		p.refuse(d.Header, ambiguousEdit, "disks", "name")
 		return nil, nil
@@ -149,7 +149,7 @@ func (p *planner) diskChanges(ctx context.Context, d *guestDocument, v api.VM, c
 			continue
 		}
 		existing := current.Disks[at]
-		if differsInStorage(wanted, existing) {
+		if differsInStorage(wanted, asMoved(existing, wanted, v.Disks)) {
 			p.warn(d.Header, "disk %s keeps its bus, format and pool; see `vmctl vm set --bus` and `vmctl vm disk move`", name)
 		}
 		switch size := existing.Size; {

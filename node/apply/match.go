@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"vmctl/node/api"
 	"vmctl/vm/specs"
 )
 
@@ -140,7 +141,7 @@ var generatedDiskName = regexp.MustCompile(`^disk\d+$`)
 
 // matchDisks returns the index of the existing disk for each wanted one. An entry matches by its name, or else by its path, or
 // else by an image that no other entry and no other disk has.
-func matchDisks(existing, wanted []specs.Disk) (matches []int, ok bool) {
+func matchDisks(existing, wanted []specs.Disk, files []api.DiskFile) (matches []int, ok bool) {
 	for _, d := range wanted {
 		match := isUnmatched
 		if d.Name != "" {
@@ -161,7 +162,10 @@ func matchDisks(existing, wanted []specs.Disk) (matches []int, ok bool) {
 		}
 	}
 	unnamed := indexesOf(matches, func(item int) bool { return item == isUnmatched })
-	if !matchUnnamed(wanted, matches, candidates, func(entry, item int) int { return diskDistance(wanted[entry], existing[item]) }) {
+	distance := func(entry, item int) int {
+		return diskDistance(wanted[entry], asMoved(existing[item], wanted[entry], files))
+	}
+	if !matchUnnamed(wanted, matches, candidates, distance) {
 		return nil, false
 	}
 	// The file's order need not be the guest's. Disks that overtake each other while both grow may thus be mistaken for each other.
@@ -173,6 +177,19 @@ func matchDisks(existing, wanted []specs.Disk) (matches []int, ok bool) {
 			return existing[matches[a]].Size < existing[matches[b]].Size && wanted[a].Size > wanted[b].Size
 		})
 	})
+}
+
+// asMoved gives a disk the format and the pool of its file, if an entry names those. A move or a failover changes them, but not the spec.
+func asMoved(d, entry specs.Disk, files []api.DiskFile) specs.Disk {
+	for _, file := range files {
+		if file.Name == d.Name && entry.Format != "" && entry.Format == file.Format {
+			d.Format = file.Format
+		}
+		if file.Name == d.Name && entry.Pool != "" && entry.Pool == file.Pool {
+			d.Pool = file.Pool
+		}
+	}
+	return d
 }
 
 func diskDistance(d, existing specs.Disk) int {
