@@ -30,6 +30,8 @@ type ErrorHints struct {
 	StructNames         map[string]string // by Go struct name: what to call the struct in a message, such as "a disk"
 	ExpectedValueByType map[string]string // by qualified type name: the kind of value expected
 	Synonyms            map[string]string // maps top-level keys that users know from other tools to vmctl's keys
+	// NeedsValue has advice for the keys that must not be left blank, as a template with an unset variable leaves them.
+	NeedsValue map[string]string
 }
 
 // builtinExpected describes, for error messages, the value that each built-in Go type expects.
@@ -142,6 +144,9 @@ func (r *normalizer) walk(node *yaml.Node, typ reflect.Type, field string) {
 // invalid value is replaced by null, so that it is reported only once.
 func (r *normalizer) normalizeScalar(node *yaml.Node, typ reflect.Type, field string) {
 	if node.ShortTag() == "!!null" {
+		if advice := r.hints.NeedsValue[field]; advice != "" && node.Value == "" {
+			r.addProblem(node.Line, "%s has no value: %s", field, advice)
+		}
 		return
 	}
 	var err error

@@ -25,7 +25,8 @@ func TestSpecIsReadAsItWasMeant(t *testing.T) {
 	for written, refusal := range map[string]string{
 		"cloud_init: {password: !secret till}": "tags such as", "Memory: 1G": `mean "memory"`,
 		"cpus: 1.5": `cpus: "1.5" is not a whole`, "cpus: 0x10": `cpus: "0x10"`, "cpus: 1_0": `cpus: "1_0"`, "cpus: 1e30": "too large",
-		"limits: {cpu: .nan}": `cpu: ".nan"`, "<<: {protecton: {level: resume}}": `unknown field "protecton"`, "<<: {cpus: 0}": "more than 0",
+		"nics:\n- bridge: br0\n  vlan:\n": "line 3: vlan has no value",
+		"limits: {cpu: .nan}":             `cpu: ".nan"`, "<<: {protecton: {level: resume}}": `unknown field "protecton"`, "<<: {cpus: 0}": "more than 0",
 		"{\"name\": \"a\"}\n{\"name\": \"b\"}": "line 2: a second", "# a\n---\n{\"name\": \"a\",\n\"name\": \"b\"}": "line 4: mapping key",
 	} {
 		if _, err := ParseSpec([]byte(written)); !strings.Contains(fmt.Sprint(err), refusal) {

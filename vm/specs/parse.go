@@ -62,6 +62,7 @@ var specTerms = parse.ErrorHints{
 		"network": "nics: [{bridge: BRIDGE}]", "net": "nics: [{bridge: BRIDGE}]", "bridge": "nics: [{bridge: BRIDGE}]",
 		"shutdown-timeout": "shutdown-timeout` in `/etc/vmctl/vmctl.yaml", // not a spec field, so the hint points to the host's configuration file
 	},
+	NeedsValue: map[string]string{"vlan": "give its number, or 0 for an untagged NIC"},
 }
 
 // SpecErrorHints returns the wording of parse errors, for a document that embeds a spec.
@@ -70,6 +71,7 @@ func SpecErrorHints() parse.ErrorHints {
 		StructNames:         maps.Clone(specTerms.StructNames),
 		ExpectedValueByType: maps.Clone(specTerms.ExpectedValueByType),
 		Synonyms:            specTerms.Synonyms,
+		NeedsValue:          specTerms.NeedsValue,
 	}
 }
 
