@@ -153,11 +153,11 @@ func matchDisks(existing, wanted []specs.Disk, files []api.DiskFile) (matches []
 	}
 	candidates := indexesOf(existing, func(d specs.Disk) bool { return generatedDiskName.MatchString(d.Name) && d.Path == "" })
 	for entry, d := range wanted {
-		hasImage := func(other specs.Disk) bool { // a downloaded image is stored under another name
-			return other.Image != "" && (isURL(d.Image) || filepath.Clean(other.Image) == filepath.Clean(d.Image))
+		items := indexesOf(existing, func(other specs.Disk) bool { return other.Image != "" && hasImageOf(d, other) })
+		if matches[entry] != isUnmatched || len(items) != 1 || !slices.Contains(candidates, items[0]) || slices.Contains(matches, items[0]) {
+			continue
 		}
-		if items := indexesOf(existing, hasImage); matches[entry] == isUnmatched && len(items) == 1 && len(indexesOf(wanted, hasImage)) == 1 &&
-			slices.Contains(candidates, items[0]) && !slices.Contains(matches, items[0]) {
+		if len(indexesOf(wanted, func(rival specs.Disk) bool { return hasImageOf(rival, existing[items[0]]) })) == 1 {
 			matches[entry] = items[0]
 		}
 	}
@@ -204,8 +204,9 @@ func diskDistance(d, existing specs.Disk) int {
 }
 
 func hasImageOf(entry, existing specs.Disk) bool {
-	if link, err := url.Parse(entry.Image); err == nil && isURL(entry.Image) { // a download keeps only the file's name
-		return strings.Contains(filepath.Base(existing.Image), strings.TrimSuffix(filepath.Base(link.Path), filepath.Ext(link.Path)))
+	if link, err := url.Parse(entry.Image); err == nil && isURL(entry.Image) { // a download keeps the file's name, without the suffix of its compression
+		name, stored := filepath.Base(link.Path), filepath.Base(existing.Image)
+		return stored == name || stored == strings.TrimSuffix(name, filepath.Ext(name))
 	}
 	return filepath.Clean(entry.Image) == filepath.Clean(existing.Image)
 }

@@ -94,10 +94,13 @@ func TestPlainerEntryDoesNotTakeAnothersItem(t *testing.T) {
 	before := siteSpecs["old-id"]
 	t.Cleanup(func() { siteSpecs["old-id"] = before })
 	const downloaded = `"disks": [{"name": "disk0", "image": "/images/os.img"}]`
+	const imported = `"disks": [{"name": "disk0", "image": "/srv/centos.qcow2", "size": "8M"}]`
 	for _, c := range [][3]string{
 		{`"nics": [{"bridge": "br0", "vlan": 20}]`, "nics: [{bridge: br0}, {bridge: br0, vlan: 20}]", "old nics.1.bridge=>br0]"},
 		{`"disks": [{"name": "disk0", "size": "8M", "pool": "fast"}]`, "disks: [{size: 8M}, {size: 8M, pool: fast}]", "=>disk1 disks.disk1.size"},
 		{downloaded, "disks: [{image: 'https://a.invalid/data.img'}, {image: 'https://a.invalid/os.img'}]", "data.img"},
+		{imported, "disks: [{size: 8M}, {image: 'https://a.invalid/data.img', size: 50M}]", "disks.disk1.size=>50MiB"},
+		{imported, "disks: [{size: 8M}, {image: 'https://a.invalid/os.img', size: 50M}]", "disks.disk1.size=>50MiB"},
 		{downloaded, "disks: [{image: 'https://a.invalid/1/os.img'}, {image: 'https://a.invalid/2/os.img'}]", "unclear"},
 		{`"disks": [{"name": "disk0", "size": "20M"}, {"name": "disk1", "size": "5M"}]`, "disks: [{size: 25M}, {size: 100M}]", "unclear"},
 	} {
