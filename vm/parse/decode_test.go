@@ -47,6 +47,9 @@ func TestDecode(t *testing.T) {
 		w.Part.Wait != 2*time.Minute || w.Part.More["a"] != "1" || len(w.Parts) != 2 || w.Parts[1].Wait != 7*day {
 		t.Errorf("%+v, %v", w, err)
 	}
+	if err := DecodeYAML([]byte("name: a\n---\n\ufeff"), &w, ErrorHints{}); err != nil || w.Name != "a" {
+		t.Errorf("a file that was joined with an empty one from Notepad: %+v, %v", w, err)
+	}
 	if err := DecodeYAML(nil, &w, ErrorHints{}); !errors.Is(err, ErrEmpty) {
 		t.Errorf("empty: %v", err)
 	}

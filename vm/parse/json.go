@@ -17,7 +17,7 @@ import (
 
 // isJSON reports whether source consists of JSON objects and arrays, as one command or several in a row print them.
 func isJSON(source []byte) bool {
-	if !utf8.Valid(source) || !strings.ContainsRune("{[", rune(bytes.TrimSpace(source)[0])) {
+	if text := bytes.TrimSpace(source); len(text) == 0 || text[0] != '{' && text[0] != '[' || !utf8.Valid(source) {
 		return false
 	}
 	for decoder := json.NewDecoder(bytes.NewReader(source)); ; {
