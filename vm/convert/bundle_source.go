@@ -13,7 +13,10 @@ import (
 
 // ResolveDisk returns the image files of a disk that the VM description names, including extents
 // and backing files. The result consists only of existing files that belong to s.
-func (s *ImportSource) ResolveDisk(d Disk) (disk.SourceImage, error) {
+func (s *ImportSource) ResolveDisk(d Disk) (_ disk.SourceImage, err error) {
+	if d.File, err = s.exactName(d); err != nil {
+		return disk.SourceImage{}, err
+	}
 	if device := s.findDevice(d.File); device != "" { // its guest may have written any header, so its format is not probed
 		file, err := disk.StatSourceDevice(device)
 		return disk.SourceImage{SourceImageFile: file, Format: "raw"}, err
@@ -36,6 +39,23 @@ func (s *ImportSource) ResolveDisk(d Disk) (disk.SourceImage, error) {
 	return source, nil
 }
 
+// exactName returns the name under which a disk is looked up. Nothing tells which storage DiskDir is, so a volume with a namesake,
+// such as the stale copy that a move leaves, must be in a directory that is named after its storage.
+func (s *ImportSource) exactName(d Disk) (string, error) {
+	if !d.HasNamesake || s.dir == "" || s.DiskDir == "" {
+		return d.File, nil
+	}
+	exact := filepath.Join(s.DiskDir, path.Clean("/"+d.File))
+	switch info, err := os.Stat(exact); {
+	case err == nil && info.Mode().IsRegular():
+		return exact, nil
+	case err == nil || !disk.IsMissing(filepath.Join(s.dir, path.Clean("/"+d.File))):
+		return d.File, nil
+	}
+	return "", fmt.Errorf("%w: the guest has a volume %.200q on several storages; give --disk-dir a directory in which %.200q is the right one, "+
+		"or a link to its device", ErrInvalidImportSource, path.Base(d.File), d.File)
+}
+
 // CheckDistinctDisks fails if two disks with different paths resolve to the same local file. VMware
 // gives the first disk on each datastore the same filename, so the guest would get one of them
 // twice.
@@ -45,8 +65,9 @@ func (s *ImportSource) CheckDistinctDisks(disks []Disk) error {
 	}
 	names := map[string]string{}
 	for _, d := range disks {
-		m, err := s.find(d.File)
-		if d.File == "" || err != nil { // ResolveDisk reports this error
+		name, nameErr := s.exactName(d)
+		m, err := s.find(name)
+		if d.File == "" || nameErr != nil || err != nil { // ResolveDisk reports this error
 			continue
 		}
 		if other, taken := names[m.path]; taken && other != d.File {

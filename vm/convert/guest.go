@@ -73,6 +73,8 @@ type Disk struct {
 	Format string
 	// Parents is the backing chain of File, nearest first, if the description lists one.
 	Parents []string
+	// HasNamesake is set if another of the guest's volumes has the same name on another storage. File then begins with the storage.
+	HasNamesake bool
 }
 
 // BackingChain returns the filenames of the disk's backing chain, top layer first.

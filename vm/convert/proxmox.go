@@ -62,6 +62,11 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 	uses := map[string]int{}
 	for _, key := range naturalSortedKeys(values) {
 		value := values[key]
+		if slices.Contains([]string{"unused", "efidisk", "tpmstate"}, strings.TrimRight(key, "0123456789")) { // these are not imported
+			volume, _, _ := strings.Cut(value, ",")
+			_, name, _ := strings.Cut(volume, ":")
+			uses[name]++
+		}
 		switch {
 		case proxmoxDisk.MatchString(key):
 			volume, media := proxmoxOption(value, "media")
@@ -150,8 +155,8 @@ func parseProxmox(text []byte) (g SourceGuest, err error) {
 		}
 	}
 	for i, d := range g.Disks {
-		if uses[d.File] > 1 { // each storage numbers its volumes from 0
-			g.Disks[i].File = path.Join(storages[i], d.File)
+		if uses[d.File] > 1 && storages[i] != "" { // each storage numbers its volumes from 0
+			g.Disks[i].File, g.Disks[i].HasNamesake = path.Join(storages[i], d.File), true
 		}
 	}
 	for _, omitted := range []string{omittedSnapshots, "its pending changes"} {

@@ -41,6 +41,27 @@ func TestProxmoxTemplateOnTwoStorages(t *testing.T) {
 	}
 }
 
+// TestProxmoxVolumeWithANamesake covers a guest whose disk was moved to the storage tank, and left a copy behind.
+func TestProxmoxVolumeWithANamesake(t *testing.T) {
+	for _, key := range []string{"unused0", "efidisk0", "tpmstate0"} {
+		own, volumes := t.TempDir(), t.TempDir()
+		description := []byte("cores: 1\nscsi0: tank:vm-1-disk-0\n" + key + ": local:vm-1-disk-0")
+		g, err := ParseVMDescription("1.conf", description)
+		err = errors.Join(err, os.WriteFile(own+"/1.conf", description, 0o600), os.WriteFile(volumes+"/vm-1-disk-0", make([]byte, 512), 0o600))
+		source, openErr := OpenImportSource(t.Context(), own+"/1.conf", volumes)
+		if err := errors.Join(err, openErr); err != nil {
+			t.Fatal(err)
+		}
+		if image, err := source.ResolveDisk(g.Disks[0]); !strings.Contains(fmt.Sprint(err), "tank/vm-1-disk-0") {
+			t.Errorf("beside %s, the disk is read from %s (error: %v)", key, image.Path, err)
+		}
+		err = errors.Join(os.Mkdir(volumes+"/tank", 0o700), os.WriteFile(volumes+"/tank/vm-1-disk-0", make([]byte, 512), 0o600))
+		if image, resolveErr := source.ResolveDisk(g.Disks[0]); !strings.HasSuffix(image.Path, "/tank/vm-1-disk-0") {
+			t.Errorf("beside %s, the disk is read from %s (error: %v)", key, image.Path, errors.Join(err, resolveErr))
+		}
+	}
+}
+
 func TestProxmoxVolumeOnABlockDevice(t *testing.T) {
 	check := func(errs ...error) {
 		if t.Helper(); errors.Join(errs...) != nil {
