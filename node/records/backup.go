@@ -104,6 +104,9 @@ func RestoredGuestFlagKey(guestUUID string, fromOtherCluster bool) string {
 	return BackupFlagKeyPrefix + "restored/" + guestUUID
 }
 
+// FormerBackupURLPrefix starts the flags in the backup catalog that have the URL of a removed target, which stored events may quote.
+const FormerBackupURLPrefix = BackupFlagKeyPrefix + "former-url/"
+
 // Backups is the backup catalog. Its keys combine the kind of entry and its name; see the Key
 // functions.
 var Backups = store.NewTable[BackupCatalogEntry]("backups")

@@ -23,8 +23,8 @@ type redactor struct {
 	locations []string // of the backup targets, which errors and alarms can quote
 }
 
-// adminEvents are the kinds of events about objects that only an admin can list.
-var adminEvents = []string{"account-changed", "login", "login-failed", "backup-place-added", "backup-place-removed"}
+// adminEvents are the kinds of events that name objects which only an admin can list.
+var adminEvents = []string{"account-changed", "login", "login-failed", "login-locked", "events-omitted", "backup-place-added", "backup-place-removed"}
 
 // proseKeys are the keys of the values that may quote an error.
 var proseKeys = []string{"message", "hint", "text", "reason", "summary", "warnings", "error", "problem", "failed", "failure", "broken", "away"}

@@ -21,6 +21,8 @@ func TestEventsHideWhatARoleMayNotRead(t *testing.T) {
 	events := []string{
 		call("POST", "/v1/vms", "cloud_init.user=secret"), call("DELETE", "/v1/accounts/secret", ""), call("POST", "/v1/vms/till/stop", "timeout=7"),
 		`{"sequence": 2, "severity": "info", "kind": "account-changed", "message": "secret has the role admin"}`,
+		`{"sequence": 3, "severity": "info", "kind": "login-locked", "message": "logins from secret have failed too often"}`,
+		`{"sequence": 4, "severity": "info", "kind": "events-omitted", "message": "omitted: 3 login (secret)"}`,
 	}
 	for _, response := range []string{strings.Join(events, "\n"), `{"history": [` + strings.Join(events, ",") + "]}"} {
 		s := newSite(t, respondWith(response+`{"error": {"message": "open /mnt/secret/index"}, "away": {"nas": "/mnt/secret is empty"}}`))

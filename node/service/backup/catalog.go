@@ -361,9 +361,13 @@ func (c *Catalog) foreignRestoreStatus(vm string) (restored, scheduled bool) {
 	return true, err == nil && len(plans) > 0
 }
 
-// Locations returns the paths, URLs and servers of the backup targets, as errors quote them.
+// Locations returns the paths, URLs and servers of the present and former backup targets, as errors quote them.
 func (c *Catalog) Locations() (locations []string) {
 	targets, _ := c.targets() // without them, no backup can have failed on one
+	removed, _ := c.marks(records.FormerBackupURLPrefix)
+	for key := range removed {
+		targets = append(targets, records.BackupTarget{URL: strings.TrimPrefix(key, records.FormerBackupURLPrefix)})
+	}
 	for _, target := range targets {
 		_, location, _ := strings.Cut(backupconfig.CanonicalURL(target.URL), ":")
 		if server, err := url.Parse(location); err == nil && server.Host != "" {

@@ -216,6 +216,16 @@ func TestBackupInUseIsRetained(t *testing.T) {
 	b.Must(b.RemovePlace(t.Context(), "nas"))
 }
 
+func TestLocationOfARemovedTargetStaysHidden(t *testing.T) {
+	b := newFixture(t)
+	b.addDirectoryTarget("nas")
+	before := b.catalog.Locations()
+	b.Must(b.RemovePlace(t.Context(), "nas"))
+	if after := b.catalog.Locations(); len(before) == 0 || !slices.Equal(after, before) {
+		t.Errorf("stored events may quote %q, but only %q is hidden", before, after)
+	}
+}
+
 // TestRemoveBackup checks that exactly the named backup is removed, and the last good one only with
 // force.
 func TestRemoveBackup(t *testing.T) {

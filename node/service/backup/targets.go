@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -219,7 +220,7 @@ func (ts *Targets) RemovePlace(ctx context.Context, targetName string) error {
 		return service.Prefixed("remove target "+targetName, err)
 	}
 	guests, err := ts.catalog.guestStatuses("")
-	if err != nil {
+	if err := cmp.Or(err, ts.catalog.mark(records.FormerBackupURLPrefix+p.URL)); err != nil {
 		return err
 	}
 	for _, g := range guests {
