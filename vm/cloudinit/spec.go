@@ -137,6 +137,31 @@ func (c *CloudInit) ForNICs(predecessors []int) *CloudInit {
 	return edited.dropUnreachable()
 }
 
+// AddressesByNIC returns IP. c may be nil.
+func (c *CloudInit) AddressesByNIC() []string {
+	if c == nil {
+		return nil
+	}
+	return c.IP
+}
+
+// WithAddressesOf returns c with the addresses that NIC j has in former for NIC i, and with the gateways and DNS servers that they need.
+func (c *CloudInit) WithAddressesOf(i int, former *CloudInit, j int) *CloudInit {
+	if c == nil || former == nil || former.addresses(j) == nil {
+		return c
+	}
+	edited := c.Clone()
+	edited.IP = append(edited.IP, make([]string, max(0, i+1-len(edited.IP)))...)
+	edited.IP[i] = former.IP[j]
+	if edited.Gateway == "" {
+		edited.Gateway = former.Gateway
+	}
+	if len(edited.DNS) == 0 {
+		edited.DNS = slices.Clone(former.DNS)
+	}
+	return edited.dropUnreachable()
+}
+
 // dropUnreachable removes from c the gateways and DNS servers that its addresses cannot reach, and returns c.
 func (c *CloudInit) dropUnreachable() *CloudInit {
 	var nets []netip.Prefix

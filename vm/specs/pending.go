@@ -87,6 +87,9 @@ func (p *Pending) After(before, after Spec, overridden ...string) (rest *Pending
 	}
 	next := p.AppliedTo(after)
 	touched := slices.DeleteFunc(ChangedKeys(before, after), func(key string) bool { return key == "disks" })
+	if !slices.Equal(before.CloudInit.AddressesByNIC(), after.CloudInit.AddressesByNIC()) { // they were given for the present NICs
+		touched = append(touched, "nics")
+	}
 	dropped = keysCoupledTo(append(touched, overridden...), ChangedKeys(after, next))
 	disks := slices.DeleteFunc(slices.Clone(p.NewDisks), func(d Disk) bool { return after.HasDisk(d.Name) })
 	if rest = NewPending(after, next.WithKeysOf(after, dropped...), disks); rest != nil {

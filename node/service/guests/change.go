@@ -52,16 +52,24 @@ func (e *Editor) Change(ctx context.Context, guestName string, specPatch []byte,
 	unlock := func() {}
 	defer func() { unlock() }()
 	return e.Reconfigure(ctx, guestName, operation.Change, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
-		spec, err := patchedSpec(g, g.Spec(), specPatch)
-		overrides := err == nil && overridePendingProtection(g.State().Record(), specPatch, &spec)
-		if overrides {
-			err = g.RefuseIf(ctx, "change the protection of", guest.InUse(operation.Placement))
-		}
+		change, err := planPatch(ctx, g, g.Spec(), specPatch)
 		if err == nil {
-			spec, err = e.resolveDevices(g, spec, &unlock)
+			change.Spec, err = e.resolveDevices(g, change.Spec, &unlock)
 		}
-		return SpecChange{Spec: spec, setsPendingProtection: overrides, patch: specPatch}, err
+		return change, err
 	})
+}
+
+// planPatch returns the change that a patch makes to base.
+func planPatch(ctx context.Context, g *guest.Guest, base specs.Spec, patch []byte) (change SpecChange, err error) {
+	change.patch = patch
+	if change.Spec, err = patchedSpec(g, base, patch); err != nil {
+		return change, err
+	}
+	if change.setsPendingProtection = overridePendingProtection(g.State().Record(), patch, &change.Spec); change.setsPendingProtection {
+		err = g.RefuseIf(ctx, "change the protection of", guest.InUse(operation.Placement))
+	}
+	return change, err
 }
 
 // resolveDevices completes the host devices of a changed spec. If it reserves any, it sets unlock, which the caller calls
@@ -81,10 +89,33 @@ func (e *Editor) resolveDevices(g *guest.Guest, spec specs.Spec, unlock *func())
 func patchedSpec(g *guest.Guest, base specs.Spec, patch []byte) (specs.Spec, error) {
 	spec, err := specs.PatchSpec(base, patch)
 	spec.Disks = storage.StoredDisks(spec.Disks, storage.ShownSpec(g).Disks, g.Spec().Disks)
-	if alone, _ := specs.PatchSpec(specs.Spec{}, patch); len(spec.NICs) != len(base.NICs) && (alone.CloudInit == nil || alone.CloudInit.IP == nil) {
+	alone, _ := specs.PatchSpec(specs.Spec{}, patch)
+	keepsAddresses := alone.CloudInit.AddressesByNIC() == nil
+	if len(spec.NICs) != len(base.NICs) && keepsAddresses {
 		spec.CloudInit = spec.CloudInit.ForNICs(vm.NICPredecessors(base.NICs, spec.NICs))
 	}
-	return vm.InheritNICSettings(base, spec), err
+	return withReturningNICs(g.Spec(), base, vm.InheritNICSettings(base, spec), keepsAddresses), err
+}
+
+// withReturningNICs takes back the pending removal of the NICs that patched lists again. next is current with its pending changes.
+func withReturningNICs(current, next, patched specs.Spec, keepsAddresses bool) specs.Spec {
+	known := vm.NICPredecessors(next.NICs, patched.NICs)
+	for j, old := range current.NICs {
+		if slices.ContainsFunc(next.NICs, func(n specs.NIC) bool { return n.MAC == old.MAC }) {
+			continue
+		}
+		for i, n := range patched.NICs {
+			isSame := strings.EqualFold(n.MAC, old.MAC) ||
+				n.MAC == "" && cmp.Or(n.Network, n.Bridge) == cmp.Or(old.Network, old.Bridge) && n.Tap == old.Tap && n.VLAN == old.VLAN
+			if known[i] < 0 && isSame {
+				if patched.NICs[i].MAC = old.MAC; keepsAddresses {
+					patched.CloudInit = patched.CloudInit.WithAddressesOf(i, current.CloudInit, j)
+				}
+				break
+			}
+		}
+	}
+	return patched
 }
 
 // Reconfigure changes a guest's spec as planChange describes. planChange is called with the guest's

@@ -32,16 +32,17 @@ func (p PendingChanges) ChangeOrDefer(ctx context.Context, guestName string, spe
 			return p.Editor.Change(ctx, guestName, specPatch, force)
 		}
 	}
-	return p.store(ctx, guestName, force, func(g *guest.Guest, next *specs.Spec, _ *[]specs.Disk) (err error) {
-		*next, err = patchedSpec(g, *next, specPatch)
+	return p.store(ctx, guestName, force, func(g *guest.Guest, next *nextStart) error {
+		change, err := planPatch(ctx, g, next.spec, specPatch)
+		next.spec, next.setsPendingProtection = change.Spec, change.setsPendingProtection
 		return err
 	})
 }
 
 // AddNICOrDefer adds a NIC now if it can be hot-plugged, and otherwise at the next start.
 func (p PendingChanges) AddNICOrDefer(ctx context.Context, guestName string, nic specs.NIC, force bool) (api.VM, error) {
-	return p.store(ctx, guestName, force, func(_ *guest.Guest, next *specs.Spec, _ *[]specs.Disk) error {
-		*next = p.Editor.withNIC(*next, nic)
+	return p.store(ctx, guestName, force, func(_ *guest.Guest, next *nextStart) error {
+		next.spec = p.Editor.withNIC(next.spec, nic)
 		return nil
 	})
 }
@@ -59,11 +60,11 @@ func (p PendingChanges) AddDiskOrDefer(ctx context.Context, guestName string, d 
 			return v, err
 		}
 	}
-	return p.store(ctx, guestName, force, func(_ *guest.Guest, next *specs.Spec, disks *[]specs.Disk) error {
-		d.Name = cmp.Or(d.Name, next.FreeDiskName(*disks...))
-		*disks = append(withoutDisk(*disks, d.Name), d)
+	return p.store(ctx, guestName, force, func(_ *guest.Guest, next *nextStart) error {
+		d.Name = cmp.Or(d.Name, next.spec.FreeDiskName(next.newDisks...))
+		next.newDisks = append(withoutDisk(next.newDisks, d.Name), d)
 		host := p.Editor.hardware.Host
-		diskOnly := specs.Spec{Name: next.Name, Memory: next.Memory, Disks: []specs.Disk{d}}.WithDefaults(host)
+		diskOnly := specs.Spec{Name: next.spec.Name, Memory: next.spec.Memory, Disks: []specs.Disk{d}}.WithDefaults(host)
 		if err := vm.Validate(diskOnly, host); err != nil {
 			return err
 		}
@@ -94,25 +95,34 @@ func (p PendingChanges) DiscardPending(ctx context.Context, guestName string) (a
 
 func isActive(g *guest.Guest) bool { return g.IsRunning() || g.ShouldRun() }
 
-// store has edit change the guest's next spec and its new disks. It applies what the guest can take now, and stores the rest
-// in the same write.
-func (p PendingChanges) store(ctx context.Context, guestName string, force bool,
-	edit func(g *guest.Guest, next *specs.Spec, newDisks *[]specs.Disk) error,
-) (api.VM, error) {
+// nextStart is what a guest is to have after its next start.
+type nextStart struct {
+	spec                  specs.Spec
+	newDisks              []specs.Disk
+	isNow                 bool // that start is about to happen, and will undo the changes if it fails
+	setsPendingProtection bool
+}
+
+// store has edit change the guest's next start. It applies what the guest can take now, and stores the rest in the same write.
+func (p PendingChanges) store(ctx context.Context, guestName string, force bool, edit func(*guest.Guest, *nextStart) error) (api.VM, error) {
 	e, unlock := p.Editor, func() {}
 	defer func() { unlock() }()
 	return e.Reconfigure(ctx, guestName, operation.Change, force, func(g *guest.Guest) (change SpecChange, err error) {
 		old, pending := g.Spec(), g.State().Record().Pending
-		next, disks := pending.AppliedTo(old), pending.Disks()
-		if err := edit(g, &next, &disks); err != nil {
+		start := nextStart{spec: pending.AppliedTo(old), newDisks: pending.Disks()}
+		waiting := specs.ChangedKeys(old, start.spec)
+		if err := edit(g, &start); err != nil {
 			return change, err
 		}
-		if next, err = e.resolveDevices(g, next, &unlock); err != nil {
+		next, err := e.resolveDevices(g, start.spec, &unlock)
+		if err != nil {
 			return change, err
 		}
-		newCDs := specs.NewPending(old, next, nil).NewCDs(old)
-		if !isActive(g) {
-			return SpecChange{Spec: next, replacesPending: true, pending: specs.NewPending(next, next, disks)}, p.checkFilesAreHere(pending, newCDs...)
+		change = SpecChange{replacesPending: true, setsPendingProtection: start.setsPendingProtection}
+		disks, newCDs := start.newDisks, specs.NewPending(old, next, nil).NewCDs(old)
+		if !isActive(g) && (start.isNow || len(waiting) == 0) {
+			change.Spec, change.pending = next, specs.NewPending(next, next, disks)
+			return change, p.checkFilesAreHere(pending, newCDs...)
 		}
 		for _, image := range newCDs {
 			if _, err := vm.CheckISO(image); err != nil && pending.NodeOf(image) == "" {
@@ -124,8 +134,8 @@ func (p PendingChanges) store(ctx context.Context, guestName string, force bool,
 		if next, _, err = completeChange(old, next, host); err != nil {
 			return change, err
 		}
-		live := livePart(g, old, next, host)
-		if change = (SpecChange{Spec: live, replacesPending: true, pending: specs.NewPending(live, next, disks)}); change.pending == nil {
+		change.Spec = livePart(g, old, next, host, waiting)
+		if change.pending = specs.NewPending(change.Spec, next, disks); change.pending == nil {
 			return change, nil
 		}
 		if _, _, err := completeChange(old, specs.EditDisks(next, -1, disks...), host); err != nil {
@@ -135,13 +145,19 @@ func (p PendingChanges) store(ctx context.Context, guestName string, force bool,
 	})
 }
 
-// livePart returns old with those keys of next that a running guest can take.
-func livePart(g *guest.Guest, old, next specs.Spec, host vm.Host) specs.Spec {
+// livePart returns old with those keys of next that the guest can take now. A stopped guest leaves the keys that are already
+// waiting to its start, which checks them and can undo them.
+func livePart(g *guest.Guest, old, next specs.Spec, host vm.Host, waiting []string) specs.Spec {
+	canTake := func(spec specs.Spec) bool {
+		if !isActive(g) {
+			return !slices.ContainsFunc(specs.ChangedKeys(old, spec), func(key string) bool { return slices.Contains(waiting, key) })
+		}
+		return !records.HardwareDiffers(old, spec) || whyNeedsRestart(g, old, spec) == ""
+	}
 	for live, hasGrown := old, true; ; hasGrown = false { // a key may be valid only together with a later one
 		for _, key := range specs.ChangedKeys(live, next) {
 			candidate := live.WithKeysOf(next, specs.CoupledKeys(key)...)
-			complete, _, err := completeChange(old, candidate, host)
-			if err == nil && (!records.HardwareDiffers(old, complete) || whyNeedsRestart(g, old, complete) == "") {
+			if complete, _, err := completeChange(old, candidate, host); err == nil && canTake(complete) {
 				live, hasGrown = candidate, true
 			}
 		}
@@ -210,12 +226,12 @@ func (p PendingChanges) Act(ctx context.Context, guestName string, verb api.Life
 // apply makes the pending changes of a stopped guest, and reports each step. A step removes its part from them in the write that
 // commits it. undo leads back, except for new disks and CDs: the files of the old CDs are gone.
 func (p PendingChanges) apply(ctx context.Context, g *guest.Guest, force bool, report func(api.VM, error)) (undo *specs.Pending) {
-	v, err := p.store(ctx, g.ID, force, func(_ *guest.Guest, next *specs.Spec, _ *[]specs.Disk) error {
-		if missing := p.Editor.hardware.MissingDevices(*next); missing != "" {
+	v, err := p.store(ctx, g.ID, force, func(_ *guest.Guest, next *nextStart) error {
+		if missing := p.Editor.hardware.MissingDevices(next.spec); missing != "" {
 			return errors.New(missing)
 		}
-		undo = specs.NewPending(*next, g.Spec().WithKeysOf(*next, "cdroms"), nil)
-		return p.checkStart(*next, force)
+		next.isNow, undo = true, specs.NewPending(next.spec, g.Spec().WithKeysOf(next.spec, "cdroms"), nil)
+		return p.checkStart(next.spec, force)
 	})
 	if report(v, err); err != nil {
 		return nil

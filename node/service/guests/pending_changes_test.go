@@ -31,6 +31,13 @@ func TestPendingChanges(t *testing.T) {
 		"changes add up":          {defers("memory: 80M"), "2 80MiB 0"},
 		"one is taken back":       {defers("cpus: 1"), "1 96MiB 0"},
 		"a direct change wins":    {sets("cpus: 1"), "1 96MiB 0"},
+		"the stopped guest is edited": {func(n *agenttest.Agent, p guests.PendingChanges) error {
+			n.Must(errors.Join(n.Do("web", api.Stop), defers("{description: back, memory: 80M}")(n, p)))
+			if v := n.Show("web"); fmt.Sprint(v.Pending) != "[{cpus 1 2} {memory 64MiB 80MiB}]" || v.Description != "back" {
+				return fmt.Errorf("the stopped guest is %+v", v)
+			}
+			return nil
+		}, "2 80MiB 0"},
 		"they are discarded": {func(n *agenttest.Agent, p guests.PendingChanges) error {
 			return errorOf(p.DiscardPending(n.T.Context(), "web"))
 		}, "1 64MiB 0"},
@@ -57,8 +64,9 @@ func TestPendingChanges(t *testing.T) {
 				if v := n.Show("web"); fmt.Sprint(v.Pending) != "[{cpus 1 2} {memory 64MiB 96MiB}]" || v.CPUs != 1 || v.Description != "front" {
 					t.Fatalf("the running guest is %+v", v)
 				}
-				n.Must(test.meanwhile(n, p))
-				n.Must(n.Do("web", api.Stop))
+				if n.Must(test.meanwhile(n, p)); n.Show("web").Run {
+					n.Must(n.Do("web", api.Stop))
+				}
 				v, err := p.Act(t.Context(), "web", api.Start, api.LifecycleOptions{})
 				if got := fmt.Sprintf("%d %s %d", v.CPUs, v.Memory, len(v.Pending)); err != nil || got != test.want || !v.Run {
 					t.Errorf("got %s (%v, %q), want %s", got, err, v.Warnings, test.want)
@@ -86,6 +94,39 @@ func TestAddressesStayWithTheirNICs(t *testing.T) {
 			t.Errorf("the NICs are %+v, with the addresses %q", now.NICs, now.CloudInit.IP)
 		}
 	})
+}
+
+func TestPendingRemovalOfANIC(t *testing.T) {
+	for name, test := range map[string]struct {
+		addresses []string
+		meanwhile string
+		isDirect  bool
+		want      string
+	}{
+		"it is taken back":                {[]string{"10.0.0.2/24", "10.1.0.2/24"}, "nics: [{}, {mac: '52:54:00:00:00:02'}]", false, "[10.0.0.2/24 10.1.0.2/24]"},
+		"the present NICs get an address": {nil, "cloud_init: {ip: [10.0.0.5/24]}", true, "[10.0.0.5/24]"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+				p, spec := guests.PendingChanges{Editor: n.Editor, Creator: n.Creator, Power: n.Power}, agenttest.Spec("web", specs.ProtectNone)
+				spec.NICs, spec.CloudInit = []specs.NIC{{MAC: "52:54:00:00:00:01"}, {MAC: "52:54:00:00:00:02"}}, &cloudinit.CloudInit{IP: test.addresses}
+				if test.addresses != nil {
+					spec.CloudInit.Gateway = "10.0.0.1"
+				}
+				g := n.Guests.Get(n.MustRun(spec))
+				n.Must(errorOf(p.ChangeOrDefer(t.Context(), "web", []byte("nics: [{mac: '52:54:00:00:00:02'}]"), false)))
+				if test.isDirect {
+					n.Must(n.Set("web", test.meanwhile, false))
+				} else {
+					n.Must(errorOf(p.ChangeOrDefer(t.Context(), "web", []byte(test.meanwhile), false)))
+				}
+				now, pending := g.Spec().CloudInit, n.Show("web").Pending
+				if fmt.Sprint(now.IP) != test.want || now.Gateway != spec.CloudInit.Gateway || len(pending) > 0 {
+					t.Errorf("the addresses are %q with the gateway %q, and %v is pending", now.IP, now.Gateway, pending)
+				}
+			})
+		})
+	}
 }
 
 func TestDiskThatCannotBePluggedInWaits(t *testing.T) {

@@ -23,6 +23,13 @@ func TestPendingProtection(t *testing.T) {
 	}{
 		"another setting is changed": {func(n *agenttest.Agent) { n.Must(n.Set("web", "recovery: {priority: 5}", false)) }, specs.ProtectRestart},
 		"it is given up":             {func(n *agenttest.Agent) { n.Must(n.Set("web", "protection: {level: none}", false)) }, specs.ProtectNone},
+		"it is given up beside a pending change": {func(n *agenttest.Agent) {
+			p := guests.PendingChanges{Editor: n.Editor, Creator: n.Creator, Power: n.Power}
+			n.Must(n.Guests.Get(n.Show("web").UUID).UpdateRecord(func(r *records.Guest) {
+				r.Pending = &specs.Pending{Keys: []string{"cpus"}, Values: specs.Spec{CPUs: 2}}
+			}))
+			n.Must(errorOf(p.ChangeOrDefer(n.T.Context(), "web", []byte("{cpus: 1, protection: {level: none}}"), false)))
+		}, specs.ProtectNone},
 		"a change of it is refused": {func(n *agenttest.Agent) {
 			n.WantRefusal(n.Set("web", "protection: {resync_rate: 8M}", false), api.Unsafe, "--force")
 		}, specs.ProtectRestart},
