@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"time"
 	"unsafe"
@@ -21,11 +22,15 @@ const backstopDelay = int64(50 * time.Millisecond)
 
 // backstop makes the kernel enforce the lease, which it does even while no process of vmctl can run.
 type backstop struct {
-	timers []int // each sends SIGSTOP to QEMU from the interrupt of another CPU, in case one CPU hangs
+	// timers send SIGSTOP from their interrupt. There are two on each of two CPUs, in case one CPU hangs. The first of a CPU signals QEMU,
+	// and the second one of its threads.
+	timers []int
+	thread int   // that thread, or 0
 	dueAt  int64 // when the timers fire, or NoLeaseDeadline
 
 	cutoffMap *ebpf.Map     // for the packet filters; nil if the host forbids BPF
 	cutoff    *atomic.Int64 // the only value of that map
+	offset    int64         // how far this time namespace is ahead of the filters' clock
 }
 
 func newBackstop() *backstop { return &backstop{dueAt: NoLeaseDeadline, cutoff: new(atomic.Int64)} }
@@ -54,15 +59,14 @@ func (b *backstop) openTimers() error {
 		Size: unix.PERF_ATTR_SIZE_VER0, Type: unix.PERF_TYPE_SOFTWARE, Config: unix.PERF_COUNT_SW_CPU_CLOCK,
 		Sample: uint64(time.Hour), Bits: unix.PerfBitDisabled,
 	}
-	for cpu := 0; len(b.timers) < min(2, allowed.Count()); cpu++ {
-		if !allowed.IsSet(cpu) {
-			continue
+	for cpu := 0; len(b.timers) < 2*min(2, allowed.Count()); cpu++ {
+		for n := 0; n < 2 && allowed.IsSet(cpu); n++ {
+			fd, err := unix.PerfEventOpen(&clock, -1, cpu, -1, unix.PERF_FLAG_FD_CLOEXEC)
+			if err != nil {
+				return os.NewSyscallError("perf_event_open", err)
+			}
+			b.timers = append(b.timers, fd)
 		}
-		fd, err := unix.PerfEventOpen(&clock, -1, cpu, -1, unix.PERF_FLAG_FD_CLOEXEC)
-		if err != nil {
-			return os.NewSyscallError("perf_event_open", err)
-		}
-		b.timers = append(b.timers, fd)
 	}
 	return nil
 }
@@ -78,6 +82,31 @@ func (b *backstop) directAt(pid int) error {
 	return nil
 }
 
+// directAtThread adds a second recipient. The kernel gives a process's signal to its main thread, even if that hangs on a dead drive,
+// and the vCPUs then run on. Any thread that handles the signal stops them all.
+func (b *backstop) directAtThread(tid int) {
+	if tid == 0 || tid == b.thread {
+		return
+	}
+	const ownerIsThread = 0 // F_OWNER_TID
+	owner := [2]int32{ownerIsThread, int32(tid)}
+	for i := 1; i < len(b.timers); i += 2 {
+		if _, _, errno := unix.Syscall(unix.SYS_FCNTL, uintptr(b.timers[i]), unix.F_SETOWN_EX, uintptr(unsafe.Pointer(&owner))); errno != 0 {
+			return // the thread has ended, and the next renewal finds another
+		}
+	}
+	b.thread = tid
+}
+
+// boottimeOffset returns how far CLOCK_BOOTTIME is ahead of the host's, as it may be in a container.
+func boottimeOffset() int64 {
+	offsets, _ := os.ReadFile("/proc/self/timens_offsets") // a kernel without that file has no time namespaces
+	_, line, _ := strings.Cut(string(offsets), "boottime")
+	var seconds, nanoseconds int64
+	_, _ = fmt.Sscan(line, &seconds, &nanoseconds)
+	return seconds*int64(time.Second) + nanoseconds
+}
+
 func (b *backstop) openCutoffMap() error {
 	m, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 8, MaxEntries: 1, Flags: unix.BPF_F_MMAPABLE})
 	if errors.Is(err, os.ErrPermission) { // the library's text gives advice to Go programmers
@@ -90,7 +119,7 @@ func (b *backstop) openCutoffMap() error {
 	if err != nil {
 		return errors.Join(fmt.Errorf("access a BPF map: %w", err), m.Close())
 	}
-	b.cutoffMap, b.cutoff = m, (*atomic.Int64)(value)
+	b.cutoffMap, b.cutoff, b.offset = m, (*atomic.Int64)(value), boottimeOffset()
 	return nil
 }
 
@@ -98,11 +127,12 @@ func (b *backstop) openCutoffMap() error {
 func (b *backstop) arm(deadline int64) (mayHaveFired bool, err error) {
 	previous := b.dueAt
 	b.dueAt = deadline + min(backstopDelay, NoLeaseDeadline-deadline)
-	b.cutoff.Store(b.dueAt)
 	if b.dueAt == NoLeaseDeadline {
+		b.cutoff.Store(NoLeaseDeadline)
 		b.stopTimers()
 		return boottime.NowNS() >= previous, nil
 	}
+	b.cutoff.Store(max(b.dueAt-b.offset, 0))
 	for _, fd := range b.timers {
 		period := max(b.dueAt-boottime.NowNS(), backstopDelay)
 		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.PERF_EVENT_IOC_PERIOD, uintptr(unsafe.Pointer(&period))); errno != 0 {
@@ -130,7 +160,7 @@ func (b *backstop) close() {
 	}
 }
 
-// DupCutoffMap returns a BPF array whose only value is the time, on CLOCK_BOOTTIME, from which the guest must send no packet.
+// DupCutoffMap returns a BPF array whose only value is the time, on the host's CLOCK_BOOTTIME, from which the guest must send no packet.
 // The guard advances that time with each renewal. The result is nil if the guard is of release 0.3.0, or its host forbids BPF.
 func (c *Client) DupCutoffMap(ctx context.Context) (*ebpf.Map, error) {
 	fields, err := c.call(ctx, verbCutoffMap)

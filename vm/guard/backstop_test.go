@@ -3,6 +3,7 @@ package guard
 import (
 	"errors"
 	"fmt"
+	"os"
 	"runtime"
 	"strings"
 	"syscall"
@@ -57,4 +58,34 @@ func TestCheckFindsForbiddenSystemCalls(t *testing.T) {
 	if err := CheckBackstop(); !strings.Contains(fmt.Sprint(err), "pidfd_getfd") {
 		t.Errorf("under the jail's filter, the check gives %v", err)
 	}
+}
+
+func init() {
+	if os.Getenv("FAKE_STUCK") != "" {
+		runtime.LockOSThread() // keeps fakeQEMU on the main thread
+	}
+}
+
+// hangUninterruptibly waits as for a dead drive. Only a fatal signal wakes the parent of a vfork.
+func hangUninterruptibly() {
+	if pid, _, _ := syscall.RawSyscall(syscall.SYS_CLONE, syscall.CLONE_VFORK|uintptr(syscall.SIGCHLD), 0, 0); pid == 0 {
+		syscall.RawSyscall(syscall.SYS_PRCTL, syscall.PR_SET_PDEATHSIG, uintptr(syscall.SIGKILL), 0)
+		for {
+			syscall.RawSyscall6(syscall.SYS_PPOLL, 0, 0, 0, 0, 0, 0)
+		}
+	}
+}
+
+func TestKernelStopsAGuestWhoseMainThreadHangsToo(t *testing.T) {
+	t.Parallel()
+	b := startFixture(t, "FAKE_STUCK=1", "GODEBUG=asyncpreemptoff=1", "GOGC=off") // a pending signal would exempt the thread from the next
+	b.waitForTicks()
+	guard, qemu := b.status().GuardPID, b.client.QEMUPID()
+	b.waitUntil("the main thread hangs", func() bool { return strings.Contains(strings.Join(runningThreads(t, qemu), ""), ") D") })
+	b.expireIn(400 * time.Millisecond)
+	if err := syscall.Kill(guard, syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	defer syscall.Kill(guard, syscall.SIGCONT)
+	b.waitUntil("every other thread stopped", func() bool { return len(runningThreads(t, qemu)) == 1 })
 }

@@ -147,6 +147,17 @@ func (c *child) scanThreads() {
 	}
 }
 
+// secondThread returns the oldest thread after the main one, or 0. In QEMU, that is the RCU thread, which does no I/O.
+func (c *child) secondThread() int {
+	if c.numTIDs < 2 || unix.Tgkill(c.pid, int(c.tids[1]), 0) != nil {
+		c.scanThreads()
+	}
+	if c.numTIDs < 2 {
+		return 0
+	}
+	return int(c.tids[1])
+}
+
 // parseDirentNumber parses a NUL-terminated decimal file name. It returns 0 for any other name.
 func parseDirentNumber(name []byte) int {
 	n := 0

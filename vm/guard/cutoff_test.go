@@ -1,6 +1,10 @@
 package guard
 
 import (
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
 	"testing"
 	"time"
 
@@ -28,5 +32,30 @@ func TestCutoffFollowsTheLease(t *testing.T) {
 	b.waitForExit()
 	if err := m.Lookup(uint32(0), &later); later != NoLeaseDeadline {
 		t.Errorf("the guest has left the cutoff %d on its taps (%v)", later, err)
+	}
+}
+
+// printCutoff prints the cutoff of a lease that ends now.
+func printCutoff() error {
+	b := newBackstop()
+	if err := b.openCutoffMap(); err != nil {
+		return err
+	}
+	_, err := b.arm(boottime.NowNS())
+	fmt.Print(b.cutoff.Load() - backstopDelay)
+	return err
+}
+
+func TestCutoffIgnoresAContainersClock(t *testing.T) {
+	t.Parallel()
+	for _, offset := range []string{"-1", "86400"} {
+		command := exec.CommandContext(t.Context(), "unshare", "--time", "--boottime="+offset, "--fork", os.Args[0])
+		command.Env = append(os.Environ(), "GUARD_TEST_ROLE=cutoff")
+		before := boottime.NowNS() - boottimeOffset()
+		out, err := command.CombinedOutput()
+		after := boottime.NowNS() - boottimeOffset()
+		if cutoff, _ := strconv.ParseInt(string(out), 10, 64); cutoff < before || cutoff > after {
+			t.Errorf("with an offset of %s s, the cutoff is %s (%v); want one from %d to %d", offset, out, err, before, after)
+		}
 	}
 }

@@ -94,6 +94,9 @@ func fakeQEMU() error {
 			}
 		}()
 	}
+	if os.Getenv("FAKE_STUCK") != "" {
+		hangUninterruptibly()
+	}
 	l, err := net.Listen("unix", os.Getenv("FAKE_QMP"))
 	if err != nil {
 		return err

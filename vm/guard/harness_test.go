@@ -36,6 +36,8 @@ func TestMain(m *testing.M) {
 		exitWithLifeline()
 		for spins := uint64(0); ; spins++ { // consume a whole CPU
 		}
+	case role == "cutoff":
+		err = printCutoff()
 	case role == "starter":
 		err = fakeStarter()
 	default:

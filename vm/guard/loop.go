@@ -211,6 +211,7 @@ func (g *eventLoop) applyDeadline() {
 	if g.lease.deadline != NoLeaseDeadline && g.lease.deadline-boottime.NowNS() > int64(scanMargin) {
 		g.child.scanThreads() // cache the thread IDs while the deadline is still far off
 	}
+	g.backstop.directAtThread(g.child.secondThread())
 }
 
 // armLeaseTimers reports whether the kernel may have stopped QEMU meanwhile.
