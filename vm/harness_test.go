@@ -128,6 +128,7 @@ type fakeNetwork struct {
 	links  map[string]network.TapLinkState // the last state passed to SetLink
 	fail   string                          // the tap for which Attach fails
 	bridge error                           // the result of CheckBridge
+	ties   int                             // the calls of TieToLease
 }
 
 func (n *fakeNetwork) Attach(tap, bridge, _ string, _ int) error {
@@ -161,7 +162,12 @@ func (n *fakeNetwork) SetLink(tap string, to network.TapLinkState) error {
 	return nil
 }
 
-func (n *fakeNetwork) TieToLease(context.Context, Guard, specs.Spec) error { return nil }
+func (n *fakeNetwork) TieToLease(context.Context, Guard, specs.Spec) error {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.ties++
+	return nil
+}
 
 func (n *fakeNetwork) ReleaseFromLease(string) error { return nil }
 

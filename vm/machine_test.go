@@ -359,7 +359,7 @@ func TestStartRefusesSecondRun(t *testing.T) {
 
 func TestAdopt(t *testing.T) {
 	t.Parallel()
-	p, _ := testPlatform()
+	p, network := testPlatform()
 	r := testRequest(t, nil)
 	first := mustStart(t, p, r)
 	awaitCount(t, r.Layout, 2)
@@ -376,6 +376,9 @@ func TestAdopt(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer second.Close()
+	if network.ties != 2 {
+		t.Errorf("the start and the adoption have tied the NICs to the lease %d times", network.ties)
+	}
 	mustState(t, second, StateRunning)
 	awaitCount(t, r.Layout, reached+2)
 	if err := second.Kill(t.Context()); err != nil {

@@ -178,6 +178,9 @@ func (m *Machine) ReconnectToRunningQEMU(ctx context.Context) (err error) {
 			err = fmt.Errorf("%w: %w", ErrStopped, err)
 		}
 	}()
+	if err := m.platform.Network.TieToLease(ctx, m.guard, m.Spec()); err != nil { // the previous agent may not have got that far
+		m.platform.Log.Warn(untiedWarning, "vm", m.Spec().Name, "error", err)
+	}
 	monitor, err := dialUntilUp(ctx, m.platform, m.guard, m.layout.AgentQMPSocket())
 	if err != nil {
 		return err

@@ -104,7 +104,7 @@ func restoreRunState(ctx context.Context, m *state.Machine, savedState string) e
 // accepted. If the guard has frozen the guest, adoptRunning first waits for a new lease.
 func (g *Guest) adoptRunning(ctx context.Context, client *guard.Client, status guard.Status) (*state.Machine, error) {
 	if status.Frozen {
-		if err := g.thaw(ctx, client, status.Epoch); err != nil {
+		if err := g.thaw(ctx, client, &status); err != nil {
 			return nil, err
 		}
 	}
@@ -162,13 +162,14 @@ func (g *Guest) abortInterruptedSwitchover(ctx context.Context, m *state.Machine
 	return g.setSwitchoverEpoch(0)
 }
 
-// thaw waits for a lease in the given epoch and passes it to the guard, which then unfreezes the
-// guest. It returns errYielded if the epoch or the owner changes first.
-func (g *Guest) thaw(ctx context.Context, client *guard.Client, epoch uint64) error {
-	for {
+// thaw waits for a lease in the guard's epoch and passes it to the guard, which then unfreezes the guest. It updates the
+// guard's status, whose old deadline would get the guest killed. It returns errYielded if the epoch or the owner changes first.
+func (g *Guest) thaw(ctx context.Context, client *guard.Client, status *guard.Status) error {
+	for epoch := status.Epoch; ; {
 		st, changed := g.Watch()
 		if st.HasLease() {
 			if err := client.RenewLease(ctx, epoch, st.LeaseDeadline()); err == nil {
+				status.Frozen, status.Deadline = false, st.LeaseDeadline()
 				return nil
 			} else if errors.Is(err, guard.ErrGone) {
 				return err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp/qmptest"
@@ -53,4 +54,16 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 			t.Error("the protector outlived its machine")
 		}
 	})
+}
+
+// TestThawedGuestHasItsNewDeadline keeps one slow answer of the guard from getting the guest killed for the deadline that froze it.
+func TestThawedGuestHasItsNewDeadline(t *testing.T) {
+	t.Parallel()
+	g, client, _ := newLeftoverGuest(t)
+	defer func() { _ = client.KillQEMUDirectly() }()
+	statetest.SetState(g, func(s *statetest.StateFields) { s.Deadline = guard.NoLeaseDeadline })
+	status := guard.Status{Epoch: 3, Frozen: true, Deadline: 1}
+	if err := g.thaw(t.Context(), client, &status); err != nil || status.Deadline != guard.NoLeaseDeadline {
+		t.Errorf("the guard's deadline counts as %d (error: %v)", status.Deadline, err)
+	}
 }
