@@ -227,6 +227,8 @@ type DivergedDisks struct {
 	ReplicaComplete bool `msgpack:"whole,omitempty"`
 	// Superseded is set if a switchover has left the disks, which could not become the replica. They are only a second copy until that is in sync.
 	Superseded bool `msgpack:"superseded,omitempty"`
+	// OwnerAltered is set if the new owner's images were altered before they had been copied back, so that these disks may be the only good ones.
+	OwnerAltered bool `msgpack:"owner_altered,omitempty"`
 	// Blocks is set if the disks are not a full copy, but only the blocks that differ from this
 	// node's replica. Inexact is set if the replica has since changed without its old blocks being
 	// saved, so the disks cannot be rebuilt exactly. See api.DivergedDisks.

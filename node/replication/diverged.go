@@ -28,13 +28,14 @@ import (
 //   - divergedDirPrefix starts the name of such a directory.
 //   - removedSuffix marks a directory whose removal has begun.
 //   - inSyncMarker is a file that is present if the new owner had every acknowledged write. It contains supersededText if
-//     that owner has all that the disks contain.
+//     that owner has all that the disks contain, and alteredText if its images were altered afterwards.
 //   - relocatedInfix is part of the name of a link to a disk that is stored elsewhere.
 const (
 	divergedDirPrefix = "kept-epoch-"
 	removedSuffix     = ".removed"
 	inSyncMarker      = ".whole"
 	supersededText    = "superseded\n"
+	alteredText       = "altered\n"
 	relocatedInfix    = ".moved."
 )
 
@@ -98,7 +99,7 @@ func (s *DivergedStore) LastKnown() ([]records.DivergedDisks, error) {
 // the disks were set aside.
 func statDiverged(k *records.DivergedDisks) error {
 	marker, err := os.ReadFile(filepath.Join(k.Path, inSyncMarker))
-	k.ReplicaComplete, k.Superseded = err == nil, string(marker) == supersededText
+	k.ReplicaComplete, k.Superseded, k.OwnerAltered = err == nil, string(marker) == supersededText, string(marker) == alteredText
 	return filepath.WalkDir(k.Path, func(path string, _ fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -193,7 +194,7 @@ func (p DivergedDiskRetentionPolicy) removable(list, onPeer []records.DivergedDi
 				newer++
 			}
 		}
-		isOld := newer >= p.KeepNewest && (p.MinAge == 0 && k.ReplicaComplete || p.MinAge > 0 && ages[k.Epoch] > p.MinAge)
+		isOld := newer >= p.KeepNewest && (p.MinAge == 0 && k.ReplicaComplete && !k.OwnerAltered || p.MinAge > 0 && ages[k.Epoch] > p.MinAge)
 		if p.KeepNewest >= 0 && (isOld || k.Superseded) {
 			expired = append(expired, k)
 		}

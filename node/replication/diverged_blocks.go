@@ -135,10 +135,16 @@ func (s *DivergedStore) blockLog(local records.LocalState, name string) string {
 // hasUnreplicatedWrites reports whether the diverged disks of an epoch may contain acknowledged
 // writes that the new owner never received. For an alteration, that matters only until all differing blocks are in the logs.
 func (s *DivergedStore) hasUnreplicatedWrites(epoch uint64) bool {
-	if retained := s.guest.State().LocalState().Retained; epoch >= ledger.FirstAlteration {
-		return retained.AwaitsAlteration() && retained.Epoch == epoch
+	marker, err := os.ReadFile(filepath.Join(s.divergedDir(epoch), inSyncMarker))
+	if retained := s.guest.State().LocalState().Retained; epoch >= ledger.FirstAlteration || string(marker) == alteredText {
+		return retained != nil && retained.Epoch == epoch && !retained.Resynced
 	}
-	return disk.IsMissing(filepath.Join(s.divergedDir(epoch), inSyncMarker))
+	return err != nil
+}
+
+// leadsToUnreplicatedWrites is hasUnreplicatedWrites for a log and all that depend on it.
+func (s *DivergedStore) leadsToUnreplicatedWrites(r *records.DivergedBlockLog) bool {
+	return r != nil && (s.hasUnreplicatedWrites(r.Epoch) || s.leadsToUnreplicatedWrites(r.Previous))
 }
 
 // retentionLimit returns the size at which a log of diverged blocks stops recording. It returns 0,
@@ -147,7 +153,7 @@ func (s *DivergedStore) retentionLimit(r records.DivergedBlockLog, diskSize int6
 	switch {
 	case !r.Resynced:
 		return 0
-	case s.hasUnreplicatedWrites(r.Epoch):
+	case s.leadsToUnreplicatedWrites(&r):
 		return r.Diverged + max(diskSize/4, int64(specs.GiB))
 	}
 	return r.Diverged + int64(specs.GiB)
@@ -229,7 +235,7 @@ func (s *DivergedStore) reportRetentionEnded(was *records.DivergedBlockLog, why 
 		return
 	}
 	severity, name := events.Info, s.guest.Name()
-	if s.hasUnreplicatedWrites(was.Epoch) {
+	if s.leadsToUnreplicatedWrites(was) {
 		severity = events.Warning
 	}
 	text := fmt.Sprintf("the diverged blocks of %s, epoch %d, no longer give an exact image of the old disks, because %s. The blocks are retained; "+
@@ -254,7 +260,7 @@ func (s *Secondary) rescueDiverged(name string) error {
 		removed := "the replica of disk " + name + " was removed"
 		// Until the resync has moved them into the log, only the image has the writes that a failover has rolled back.
 		hasUndoneWrites := !local.Retained.Resynced && s.guest.State().Record().KeptOf(local.Retained.Epoch) == records.KeptToCheckpoint
-		if !s.Diverged.hasUnreplicatedWrites(local.Retained.Epoch) && !hasUndoneWrites || isUserFile && !local.Retained.AwaitsAlteration() {
+		if !s.Diverged.leadsToUnreplicatedWrites(local.Retained) && !hasUndoneWrites || isUserFile && !local.Retained.AwaitsAlteration() {
 			return s.Diverged.endRetention(removed)
 		}
 		err := errors.New("a thin volume or a path= file cannot be set aside")
@@ -305,10 +311,5 @@ func (s *Secondary) rescueBeforeRemoval(wanted []records.DiskSize) error {
 // needsReplica reports whether the replica is the base of diverged blocks that hold the only
 // copy of acknowledged writes.
 func (s *DivergedStore) needsReplica(now state.State) bool {
-	for r := now.LocalState().Retained; r != nil; r = r.Previous {
-		if s.hasUnreplicatedWrites(r.Epoch) {
-			return true
-		}
-	}
-	return false
+	return s.leadsToUnreplicatedWrites(now.LocalState().Retained)
 }

@@ -29,6 +29,9 @@ func (s *Secondary) retainBeforeAlteration(request records.OpenReplicaRequest) e
 	if request.Alteration == 0 || request.Alteration == local.Alteration {
 		return nil
 	}
+	if err := s.Diverged.noteAlteredOwner(local.Retained); err != nil {
+		return fmt.Errorf("keep the former owner's disks: %w", err)
+	}
 	retained, dir := local.Retained, s.divergedDir(request.Alteration)
 	if disks := s.disksAtRisk(local, request); len(disks) > 0 && hasOnlyEmptyLogs(dir) {
 		err := durable.FileSystem{}.MakeDir(dir)
@@ -51,6 +54,27 @@ func (s *Secondary) retainBeforeAlteration(request records.OpenReplicaRequest) e
 			p.Retained = retained
 		}
 	})
+}
+
+// noteAlteredOwner protects a former owner's disks whose resync an alteration has overtaken.
+func (s *DivergedStore) noteAlteredOwner(retained *records.DivergedBlockLog) error {
+	list, err := s.List()
+	for _, k := range list {
+		if k.Superseded || k.ReplicaComplete && retained != nil && retained.Epoch == k.Epoch && !retained.Resynced {
+			err = errors.Join(err, markOwnerAltered(k.Path))
+		}
+	}
+	return err
+}
+
+// markOwnerAltered syncs the marker, because an empty one would let the disks be pruned.
+func markOwnerAltered(dir string) error {
+	marker, err := os.OpenFile(filepath.Join(dir, inSyncMarker), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = marker.WriteString(alteredText)
+	return errors.Join(err, marker.Sync(), marker.Close())
 }
 
 // alterationTimeout keeps one guest's hanging storage from holding up the other guests' new replicas.
@@ -100,7 +124,13 @@ func (s *Secondary) disksAtRisk(local records.LocalState, request records.OpenRe
 	if hasFailedOver || local.Retained != nil && !local.Retained.Resynced || local.Seed || !local.HasDisks() {
 		return nil
 	}
-	for _, d := range request.Disks {
+	wanted := slices.Clone(request.Disks)
+	for _, d := range local.Disks { // an earlier log needs this one to reach a disk that the same request removes
+		if !hasDisk(wanted, d.Name) && s.Diverged.blockLog(local, d.Name) != "" && s.Diverged.leadsToUnreplicatedWrites(local.Retained) {
+			wanted = append(wanted, d)
+		}
+	}
+	for _, d := range wanted {
 		if size, ok := imageSize(s.replicaImage(d.Name)); ok && size > 0 {
 			disks = append(disks, records.DiskSize{Name: d.Name, Size: size})
 		}

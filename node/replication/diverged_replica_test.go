@@ -14,6 +14,7 @@ import (
 	"vmctl/node/replication/ledger"
 	"vmctl/node/replication/undo"
 	"vmctl/node/state/statetest"
+	"vmctl/store"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
@@ -59,4 +60,46 @@ func TestChangeOfPairDoesNotWaitForHangingStorage(t *testing.T) {
 	}
 	must(t, errors.Join(os.Rename(path+".away", path), writer.Close()))
 	must(t, s.AnnounceAlteration(t.Context()))
+}
+
+// TestAlterationKeepsAnEarlierFailoversWrites removes a disk whose replica is the base of two logs.
+func TestAlterationKeepsAnEarlierFailoversWrites(t *testing.T) {
+	for _, isSameRequest := range []bool{false, true} {
+		s, request := newDivergedOwner(t, true), records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), Alteration: ledger.FirstAlteration}
+		must(t, s.Diverged.retention(s.local()).OnFirstResyncDone(4*kib))
+		if !isSameRequest {
+			_, err := s.prepare(t.Context(), "b", request)
+			must(t, errors.Join(err, s.Diverged.retention(s.local()).OnFirstResyncDone(0)))
+			if limit := s.Diverged.retentionLimit(*s.local().Retained, int64(specs.TiB)); limit != int64(specs.TiB/4) {
+				t.Errorf("the logging ends after %d bytes", limit)
+			}
+		}
+		request.Disks = diskSizes(8 * kib)
+		_, err := s.prepare(t.Context(), "b", request)
+		must(t, err)
+		files, _, err := s.Diverged.Export(t.Context(), s.divergedOf(t, 3), t.TempDir(), func(_, _ int64) {})
+		must(t, err)
+		wantContent(t, files[1], oldSecondDisk)
+	}
+}
+
+func TestFormerOwnerOfAlteredDisksHasTheOnlyCopy(t *testing.T) {
+	for _, alterations := range [][]uint64{{ledger.FirstAlteration}, {0, ledger.FirstAlteration}} {
+		s := newFormerOwner(t)
+		must(t, os.RemoveAll(s.divergedDir(3)))
+		must(t, s.test.Host.DB.Update(func(tx *store.Tx) error {
+			_, err := records.FailoverWriteLossRecords.Put(tx, statetest.ID, records.FailoverWriteLossRecord{Epoch: 3, ReplicaComplete: true})
+			return err
+		}))
+		for _, alteration := range alterations {
+			_, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), Alteration: alteration})
+			must(t, err)
+		}
+		if err := s.Diverged.retention(s.local()).OnLogFailure(errors.New("no space left")); err == nil {
+			t.Errorf("after the alterations %d, the resync overwrites blocks that it cannot save", alterations)
+		}
+		if k := s.divergedOf(t, 3); !k.ReplicaComplete || (DivergedDiskRetentionPolicy{}).removable([]records.DivergedDisks{k}, nil, nil) != nil {
+			t.Errorf("after the alterations %d, %+v may be pruned", alterations, k)
+		}
+	}
 }

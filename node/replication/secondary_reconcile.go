@@ -380,17 +380,20 @@ func (s *Secondary) clearForReplica(local records.LocalState, request records.Op
 	if err := errors.Join(os.MkdirAll(disks, 0o700), s.linkRelocated(notReused(local.Relocated, reused))); err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
+	var err error
 	if s.guest.FailoverKeptAllWrites(local.Epoch) {
-		var marker []byte
-		isAltered := request.Alteration != 0 || s.missedAlteration() != 0
-		if !isAltered && s.guest.HasNextOwnerAllWrites(local.Epoch) && len(local.UserFiles) == 0 && !s.mayHaveInternalSnapshots() {
-			marker = []byte(supersededText)
+		switch marker := filepath.Join(disks, inSyncMarker); {
+		case request.Alteration != 0 || s.missedAlteration() != 0:
+			err = markOwnerAltered(disks)
+		case s.guest.HasNextOwnerAllWrites(local.Epoch) && len(local.UserFiles) == 0 && !s.mayHaveInternalSnapshots():
+			err = os.WriteFile(marker, []byte(supersededText), 0o600)
+		default:
+			err = os.WriteFile(marker, nil, 0o600)
 		}
-		if err := os.WriteFile(filepath.Join(disks, inSyncMarker), marker, 0o600); err != nil {
+		if err != nil {
 			return fmt.Errorf("keep the former owner's disks: %w", err)
 		}
 	}
-	var err error
 	if len(reused) == 0 && disk.IsMissing(dir) {
 		err = disk.DurableRenameNoReplace(disks, dir)
 	} else {
