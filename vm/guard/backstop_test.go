@@ -79,7 +79,6 @@ func hangUninterruptibly() {
 func TestKernelStopsAGuestWhoseMainThreadHangsToo(t *testing.T) {
 	t.Parallel()
 	b := startFixture(t, "FAKE_STUCK=1", "GODEBUG=asyncpreemptoff=1", "GOGC=off") // a pending signal would exempt the thread from the next
-	b.waitForTicks()
 	guard, qemu := b.status().GuardPID, b.client.QEMUPID()
 	b.waitUntil("the main thread hangs", func() bool { return strings.Contains(strings.Join(runningThreads(t, qemu), ""), ") D") })
 	b.expireIn(400 * time.Millisecond)

@@ -77,6 +77,9 @@ func fakeQEMU() error {
 	if os.Getenv("FAKE_DEAF") != "" {
 		signal.Ignore(syscall.SIGTERM)
 	}
+	if os.Getenv("FAKE_STUCK") != "" { // without vCPUs, because the creation of a thread would notice a pending signal
+		hangUninterruptibly()
+	}
 	runtime.GOMAXPROCS(len(b.Last) + 2)
 	gap, _ := strconv.Atoi(os.Getenv("FAKE_GAP_US"))
 	for i := range b.Last {
@@ -93,9 +96,6 @@ func fakeQEMU() error {
 				}
 			}
 		}()
-	}
-	if os.Getenv("FAKE_STUCK") != "" {
-		hangUninterruptibly()
 	}
 	l, err := net.Listen("unix", os.Getenv("FAKE_QMP"))
 	if err != nil {
