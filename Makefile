@@ -175,6 +175,7 @@ unit-race: deps
 
 # Deep searches of the model, 10,000 schedules, and every crash point of replicas and the store.
 .PHONY: sim-long
+sim-long: PACKAGES += btrfs-progs
 sim-long: deps
 	GOGC=400 GOMEMLIMIT=4GiB $(GOTEST) -tags long $(call tagged,$(PURE)) $(CRASHES)
 
