@@ -102,6 +102,11 @@ func (h *Host) UnplugNetwork(ctx context.Context) error { return h.setLink(ctx, 
 // PlugNetwork reconnects the host to the test network.
 func (h *Host) PlugNetwork(ctx context.Context) error { return h.setLink(ctx, "up") }
 
+// ForgetNeighbor ends the ARP lookup of a host that was away. Its last second would fail a new connection with "no route to host".
+func (h *Host) ForgetNeighbor(ctx context.Context, other *Host) error {
+	return runScript(ctx, []string{"ip -n " + h.ns + " neigh flush to " + other.Addr})
+}
+
 // dropFrom drops all packets that arrive from another host.
 func (h *Host) dropFrom(ctx context.Context, from *Host) error {
 	h.commandMu.RLock()
