@@ -152,7 +152,7 @@ func TestLeftDisksOutlastAnEdit(t *testing.T) {
 	c.awaitStoppedReplica(c.Node("c"))
 	c.powerOn(c.B)
 	c.expectOutput(c.B, "vm diverged till", "images")
-	if marker, _ := os.ReadFile(filepath.Join(c.B.StateDir(), "guests", till.UUID, "kept-epoch-1", ".whole")); len(marker) > 0 {
+	if marker, _ := os.ReadFile(filepath.Join(c.B.StateDir(), "guests", till.UUID, "kept-epoch-1", ".whole")); string(marker) != "altered\n" {
 		t.Errorf("the disks are marked %q, and will be pruned", marker)
 	}
 }
