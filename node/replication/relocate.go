@@ -97,6 +97,9 @@ func (s *DiskRelocator) RelocateLive(ctx context.Context, m *state.Machine, r Di
 // paused until QEMU and the agent's database name the same file. Otherwise, after a crash, the
 // database could name a file that lacks the latest writes.
 func (s *DiskRelocator) pivot(ctx context.Context, m *state.Machine, r DiskRelocation) error {
+	if err := s.announce(r); err != nil {
+		return err
+	}
 	return m.WithRunStateLock(ctx, func(ctx context.Context) (err error) {
 		status, err := m.QueryStatus(ctx)
 		if err != nil {
@@ -399,6 +402,9 @@ func (s *DiskRelocator) RelocateOffline(ctx context.Context, r DiskRelocation) e
 		return s.commitSharedMove(r)
 	}
 	s.guest.Ledger().InvalidateModifiedImages()
+	if err := s.announce(r); err != nil {
+		return err
+	}
 	if err := s.guest.UpdateLocalStateIf(checkStillStopped, s.commitFunc(r)); err != nil {
 		return err
 	}
@@ -438,6 +444,10 @@ func (s *DiskRelocator) commitSharedMove(r DiskRelocation) error {
 		err = errors.Join(err, s.guest.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }))
 	}
 	return err
+}
+
+func (s *DiskRelocator) announce(r DiskRelocation) error {
+	return s.guest.Ledger().AnnounceImageMove(s.guest.Spec().Disks[r.Disk].Name, r.To.Path)
 }
 
 // updateFingerprint tells the ledger that the new file of a disk has the content of the old one.

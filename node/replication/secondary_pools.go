@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -160,7 +161,7 @@ func (s *Secondary) switchImage(ctx context.Context, move *imageMove) error {
 		err = errors.Join(move.target.Sync(), disk.SyncDirectory(filepath.Dir(move.target.Name())))
 	}
 	if err == nil {
-		err = checkStillReplica(s.guest.State())
+		err = cmp.Or(move.ledger.AnnounceImageMove(move.disk.Name, move.target.Name()), checkStillReplica(s.guest.State()))
 	}
 	if err == nil { // the checkpoint needs the old file's undo log, so it goes first
 		err = s.RemoveReplica()

@@ -76,6 +76,8 @@ type Ledger struct {
 type entry struct {
 	Size int64            `msgpack:"size"` // disk size when last recorded; anything beyond it is out of sync
 	Seal ImageFingerprint `msgpack:"seal"`
+	// Next is the copy to which the disk is about to move. It becomes Seal as soon as the disk is there.
+	Next *ImageFingerprint `msgpack:"next,omitempty"`
 }
 
 // Open loads the ledger of this host's copy of the disks. A ledger that is missing or cannot be

@@ -54,6 +54,9 @@ func (l *Ledger) stat(disk string) ImageFingerprint {
 	}
 	if e := l.disks[disk]; e != nil && e.Seal.File != seal.File {
 		e.upgradeFileID(l.opts.ImagePath(disk))
+		if e.Next != nil && e.Next.File == seal.File {
+			e.Seal, e.Next = *e.Next, nil
+		}
 	}
 	return seal
 }
@@ -184,6 +187,20 @@ func (l *Ledger) checkSinceBoot() {
 	}
 }
 
+// AnnounceImageMove precedes the switch of a disk to a copy of its image. The copy then counts as no alteration, even if the agent
+// fails or the images are checked before UpdateImageFingerprint.
+func (l *Ledger) AnnounceImageMove(disk, to string) error {
+	next := l.opts.Stat(to)
+	return l.update(func() bool {
+		e := l.disks[disk]
+		if e == nil || next.File == "" {
+			return false
+		}
+		e.Next = &next
+		return true
+	})
+}
+
 // UpdateImageFingerprint records the current identity and change time of a disk's file, after vmctl
 // has relocated or grown the file without changing its content. Call InvalidateModifiedImages
 // before that operation.
@@ -191,7 +208,7 @@ func (l *Ledger) UpdateImageFingerprint(disk string) error {
 	return l.update(func() bool {
 		e := l.disks[disk]
 		if e != nil {
-			e.Seal = l.stat(disk)
+			e.Seal, e.Next = l.stat(disk), nil
 		}
 		return e != nil
 	})

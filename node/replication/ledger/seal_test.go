@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"errors"
 	"os"
 	"testing"
 
@@ -52,5 +53,20 @@ func TestAlterationOutlastsTheAgent(t *testing.T) {
 	must(t, c.Invalidate("another reason"))
 	if c.restart(); c.LastAlteration() != number || number < FirstAlteration {
 		t.Errorf("the alteration %d has become %d", number, c.LastAlteration())
+	}
+}
+
+// TestAnnouncedMoveIsNoAlteration restarts the agent between the switch to a copy and UpdateImageFingerprint.
+func TestAnnouncedMoveIsNoAlteration(t *testing.T) {
+	for announced, isAltered := range map[string]bool{"copy": false, "other": true} {
+		c := newCopy(t)
+		c.Generation = "g" // a ledger without one is not stored
+		c.bind()
+		must(t, errors.Join(os.WriteFile(c.file("copy"), make([]byte, c.size), 0o600), os.WriteFile(c.file("other"), nil, 0o600)))
+		must(t, errors.Join(c.AnnounceImageMove("d", c.file(announced)), os.Remove(c.file("d")), os.Symlink(c.file("copy"), c.file("d"))))
+		c.restart()
+		if c.InvalidateModifiedImages(); (c.LastAlteration() != 0) != isAltered || (c.ReplicatedSize("d") == 0) != isAltered {
+			t.Errorf("after a move to %q was announced, the alteration is %d: %s", announced, c.LastAlteration(), c.Reason)
+		}
 	}
 }
