@@ -247,8 +247,8 @@ func (s *DivergedStore) reportRetentionEnded(was *records.DivergedBlockLog, why 
 // rescueDiverged is called before a replica image is deleted or shrunk. That image, together with
 // the log of its overwritten blocks, may be the only copy of the disk that this node had before a
 // failover. If that disk has unreplicated writes, rescueDiverged moves the image aside and applies
-// the log to it, which restores the old disk. Otherwise it just stops the logging.
-func (s *Secondary) rescueDiverged(name string) error {
+// the log to it, which restores the old disk. Otherwise it just stops the logging, unless isWanted is set.
+func (s *Secondary) rescueDiverged(name string, isWanted bool) error {
 	local := s.guest.State().LocalState()
 	log := s.Diverged.blockLog(local, name)
 	if log == "" {
@@ -260,7 +260,7 @@ func (s *Secondary) rescueDiverged(name string) error {
 		removed := "the replica of disk " + name + " was removed"
 		// Until the resync has moved them into the log, only the image has the writes that a failover has rolled back.
 		hasUndoneWrites := !local.Retained.Resynced && s.guest.State().Record().KeptOf(local.Retained.Epoch) == records.KeptToCheckpoint
-		if !s.Diverged.leadsToUnreplicatedWrites(local.Retained) && !hasUndoneWrites || isUserFile && !local.Retained.AwaitsAlteration() {
+		if !isWanted && !s.Diverged.leadsToUnreplicatedWrites(local.Retained) && !hasUndoneWrites || isUserFile && !local.Retained.AwaitsAlteration() {
 			return s.Diverged.endRetention(removed)
 		}
 		err := errors.New("a thin volume or a path= file cannot be set aside")
@@ -297,11 +297,13 @@ func (s *Secondary) rescueDiverged(name string) error {
 // rescueBeforeRemoval calls rescueDiverged for each replica image that is about to be deleted or
 // shrunk. wanted lists the disks that the replica will have afterwards.
 func (s *Secondary) rescueBeforeRemoval(wanted []records.DiskSize) error {
+	// Once the whole replica is gone, this node has no disks on which an export could put the blocks.
+	isLastBase := wanted == nil && s.Diverged.hasSavedAlteration(s.guest.State().LocalState().Retained)
 	for _, d := range s.guest.State().LocalState().Disks {
 		if slices.ContainsFunc(wanted, func(w records.DiskSize) bool { return w.Name == d.Name && w.Size >= d.Size }) {
 			continue
 		}
-		if err := s.rescueDiverged(d.Name); err != nil {
+		if err := s.rescueDiverged(d.Name, isLastBase); err != nil {
 			return fmt.Errorf("keep the old content of disk %s: %w", d.Name, err)
 		}
 	}

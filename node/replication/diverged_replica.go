@@ -11,6 +11,7 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/records"
+	"vmctl/node/replication/ledger"
 	"vmctl/node/replication/undo"
 	"vmctl/store/durable"
 	"vmctl/vm/disk"
@@ -136,6 +137,16 @@ func (s *Secondary) disksAtRisk(local records.LocalState, request records.OpenRe
 		}
 	}
 	return disks
+}
+
+// hasSavedAlteration reports whether a log, or one that depends on it, has blocks that an alteration has overwritten.
+func (s *DivergedStore) hasSavedAlteration(r *records.DivergedBlockLog) bool {
+	if r == nil {
+		return false
+	}
+	dir := s.divergedDir(r.Epoch)
+	marker, _ := os.ReadFile(filepath.Join(dir, inSyncMarker))
+	return r.Epoch >= ledger.FirstAlteration && !hasOnlyEmptyLogs(dir) || string(marker) == alteredText || s.hasSavedAlteration(r.Previous)
 }
 
 // hasOnlyEmptyLogs reports whether a directory of diverged disks is missing or holds no data.

@@ -19,6 +19,24 @@ import (
 	"vmctl/vm/specs"
 )
 
+func (s *testSecondary) overwriteSecondDisk(t *testing.T) {
+	t.Helper()
+	replica, err := undo.Open(s.replicaDisk("d1"), 16*kib)
+	must(t, err)
+	must(t, replica.StartDivergedBlockLog(undo.DivergedBlockLogOptions{Path: s.Diverged.blockLog(s.local(), "d1")}))
+	_, err = replica.WriteAt(make([]byte, 4*kib), 0)
+	must(t, errors.Join(err, replica.Close()))
+}
+
+func TestOverwrittenReplicaOutlastsItsMove(t *testing.T) {
+	s := newWithReplica(t)
+	must(t, s.retainBeforeAlteration(records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), Alteration: ledger.FirstAlteration}))
+	s.overwriteSecondDisk(t)
+	must(t, s.Diverged.retention(s.local()).OnFirstResyncDone(4*kib))
+	must(t, s.rescueBeforeRemoval(nil))
+	wantContent(t, filepath.Join(s.divergedDir(ledger.FirstAlteration), "d1.raw"), oldSecondDisk)
+}
+
 // TestReturningPartnerSavesWhatAMissedAlterationOverwrites seats a former partner again, under an owner that knows of no alteration.
 func TestReturningPartnerSavesWhatAMissedAlterationOverwrites(t *testing.T) {
 	const alteration = ledger.FirstAlteration + 5
@@ -34,11 +52,7 @@ func TestReturningPartnerSavesWhatAMissedAlterationOverwrites(t *testing.T) {
 		if !isSaved {
 			continue
 		}
-		replica, err := undo.Open(s.replicaDisk("d1"), 16*kib)
-		must(t, err)
-		must(t, replica.StartDivergedBlockLog(undo.DivergedBlockLogOptions{Path: s.Diverged.blockLog(s.local(), "d1")}))
-		_, err = replica.WriteAt(make([]byte, 4*kib), 0)
-		must(t, errors.Join(err, replica.Close()))
+		s.overwriteSecondDisk(t)
 		files, _, err := s.Diverged.Export(t.Context(), s.divergedOf(t, alteration), t.TempDir(), func(_, _ int64) {})
 		must(t, err)
 		wantContent(t, files[1], bytes.Repeat([]byte{7}, 16*kib))
