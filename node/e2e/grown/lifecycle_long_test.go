@@ -250,7 +250,7 @@ func TestUpgradeOfACluster(t *testing.T) {
 	upgrade(first)
 	failOver() // to the current version, whose new replica is on the release
 	_, second := c.shopHosts()
-	c.expectOutput(first, "status", "Until "+second.Name+" is upgraded")
+	c.expectOutput(first, "status", "until "+second.Name+" is upgraded")
 	failOver() // and back to the release
 	c.waitProtected()
 
