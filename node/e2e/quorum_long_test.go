@@ -58,7 +58,6 @@ func (b *testbed) restoreWitness() {
 	b.t.Helper()
 	if b.Witness.HasAgentExited() {
 		b.must(b.Witness.PowerOn(b.t.Context()))
-		b.must(b.A.ForgetNeighbor(b.t.Context(), b.Witness))
 	}
 	b.must(b.AddWitness(b.t.Context()))
 	b.waitForQuorumMode(true, "witness")

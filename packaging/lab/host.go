@@ -64,7 +64,7 @@ func (h *Host) API() *api.Client { return api.NewClient(h.APISocket()) }
 // PowerOn brings the host's network link up, starts its agent and waits until the agent serves
 // requests. On the witness host, the witness takes the place of the agent.
 func (h *Host) PowerOn(ctx context.Context) error {
-	return errors.Join(h.setLink(ctx, "up"), h.setDirectLink(ctx, "up"), h.StartAgent(ctx))
+	return errors.Join(h.setLink(ctx, "up"), h.setDirectLink(ctx, "up"), h.endARPLookups(ctx), h.StartAgent(ctx))
 }
 
 // StartAgent starts the host's agent and waits until it serves requests. On the witness host, it

@@ -102,9 +102,14 @@ func (h *Host) UnplugNetwork(ctx context.Context) error { return h.setLink(ctx, 
 // PlugNetwork reconnects the host to the test network.
 func (h *Host) PlugNetwork(ctx context.Context) error { return h.setLink(ctx, "up") }
 
-// ForgetNeighbor ends the ARP lookup of a host that was away. Its last second would fail a new connection with "no route to host".
-func (h *Host) ForgetNeighbor(ctx context.Context, other *Host) error {
-	return runScript(ctx, []string{"ip -n " + h.ns + " neigh flush to " + other.Addr})
+// endARPLookups drops the lookups by and for a host that was off. Their last second would fail a new connection with "no route to
+// host". A real host takes longer than that to boot.
+func (h *Host) endARPLookups(ctx context.Context) error {
+	script := []string{"ip -n " + h.ns + " neigh flush nud incomplete"}
+	for _, other := range h.lab.Hosts() {
+		script = append(script, "ip -n "+other.ns+" neigh flush nud incomplete to "+h.Addr)
+	}
+	return runScript(ctx, script)
 }
 
 // dropFrom drops all packets that arrive from another host.
