@@ -216,7 +216,7 @@ KVM ?= -kvm.cuts=2
 .PHONY: test-kvm
 test-kvm: test-kvm-bookworm test-kvm-trixie
 test-kvm-%: guest
-	$(GOTEST) -tags long ./node/e2e/kvm $(KVM) -kvm.suite=$*
+	$(GOTEST) -tags long -timeout 90m ./node/e2e/kvm $(KVM) -kvm.suite=$*
 
 # Pools and shared storage on the LVM and NFS of an emulated host's kernel, and a bonded uplink.
 .PHONY: test-storage test-storage-bookworm test-storage-trixie

@@ -39,7 +39,7 @@ const (
 	maxBoots = 3
 
 	buildTimeout = 15 * time.Minute // includes downloading the packages
-	hostTimeout  = 15 * time.Minute // in the emulated host's slowed time
+	hostTimeout  = 25 * time.Minute // in the emulated host's slowed time
 	bootTimeout  = 40 * time.Second // in the emulated host's slowed time
 )
 
