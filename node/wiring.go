@@ -306,8 +306,8 @@ func (n *Node) wireMembership(_ context.Context, p *parts) error {
 	n.run(etcd.Run, thirdVotes.Run, n.leaseAlarms.Run, n.membership.WatchMembers, n.tiebreaker.WatchFenceDevice, p.topology.Run,
 		p.topology.WatchStoppedGuests)
 	conflicts := &membership.Conflicts{Base: n.base}
-	b.Conflicts = conflicts
-	n.run(conflicts.Run, n.tiebreaker.ApplySettings, n.membership.PullSettings)
+	b.Conflicts, b.Keys = conflicts, n.membership
+	n.run(conflicts.Run, n.tiebreaker.ApplySettings, n.membership.PullSettings, n.membership.MaintainKeys)
 	return nil
 }
 

@@ -4,7 +4,9 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"context"
 	"crypto/tls"
+	"crypto/x509"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -55,6 +57,7 @@ type Conn struct {
 	version int // negotiated by the handshake; 0 before it
 
 	coalescing *CoalescingConn // the connection below TLS, or nil
+	releases   []func() bool   // undo CloseWhenDone
 
 	writeMu sync.Mutex
 	out     bytes.Buffer
@@ -258,6 +261,26 @@ func appendValue(dst []byte, v any) ([]byte, error) {
 // close_notify alert, which would block on a peer that does not read. The alert is not needed,
 // because the protocols on top of Conn detect a truncated stream themselves.
 func (c *Conn) Close() error {
+	for _, release := range c.releases {
+		release()
+	}
+	return c.closeSocket()
+}
+
+// CloseWhenDone closes the connection when ctx is done. It must be called before the connection is shared.
+func (c *Conn) CloseWhenDone(ctx context.Context) {
+	c.releases = append(c.releases, context.AfterFunc(ctx, func() { c.closeSocket() }))
+}
+
+// PeerCertificates returns the chain that the other end has presented, if the connection uses TLS.
+func (c *Conn) PeerCertificates() []*x509.Certificate {
+	if secure, ok := c.raw.(*tls.Conn); ok {
+		return secure.ConnectionState().PeerCertificates
+	}
+	return nil
+}
+
+func (c *Conn) closeSocket() error {
 	if secure, ok := c.raw.(*tls.Conn); ok {
 		return secure.NetConn().Close()
 	}
@@ -275,12 +298,18 @@ func (c *Conn) LocalAddr() net.Addr { return c.raw.LocalAddr() }
 // called.
 func (c *Conn) UnframedConn() net.Conn {
 	_ = c.raw.SetDeadline(time.Time{})
-	return &unframed{Conn: c.raw, in: c.in}
+	return &unframed{Conn: c.raw, in: c.in, framed: c}
 }
 
 type unframed struct {
 	net.Conn
-	in *bufio.Reader
+	in     *bufio.Reader
+	framed *Conn
+}
+
+func (u *unframed) Close() error {
+	defer u.framed.Close()
+	return u.Conn.Close()
 }
 
 func (u *unframed) Read(p []byte) (int, error) { return u.in.Read(p) }

@@ -63,6 +63,8 @@ func Routes() []Route {
 		{"POST /v1/cluster/shrink", Administer, "turn a cluster of two nodes into a pair", "", returnsJSON((*Backend).shrinkCluster)},
 		{"POST /v1/cluster/rebuild", Administer, "replace the cluster's etcd", "", exchangesJSON((*Backend).rebuildCluster)},
 		{"DELETE /v1/cluster/nodes", Administer, "remove a node from a grown cluster", "name confirm_off?", returnsJSON((*Backend).removeNode)},
+		{"POST /v1/cluster/revoke", Administer, "shut out the host of a node", "", exchangesJSON((*Backend).revokeNode)},
+		{"POST /v1/cluster/rotate-keys", Administer, "replace the cluster's CA and the keys of all nodes", "", returnsJSON((*Backend).rotateKeys)},
 		{"PUT /v1/cluster/options", Administer, "change the settings of a grown cluster", "", exchangesJSON((*Backend).setClusterOptions)},
 		{"POST /v1/cluster/resolve", Administer, "choose between concurrent changes of a setting", "", exchangesJSON((*Backend).resolveConflict)},
 		{"PUT /v1/cluster/mode", Administer, "choose the tiebreaker", "", exchangesJSON((*Backend).setMode)},

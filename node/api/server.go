@@ -31,6 +31,7 @@ type Backend struct {
 	Hosts          MaintenanceManager
 	Thirds         TiebreakerManager
 	Grower         ClusterGrower
+	Keys           KeyManager
 	Conflicts      ConflictResolver
 	Promoter       ClusterPromoter
 	OthersMeasurer OthersUsageReporter

@@ -356,7 +356,10 @@ type Cluster struct {
 	Etcd                  *EtcdStatus `json:"etcd,omitempty"`
 	ReprotectAfterSeconds float64     `json:"reprotect_after_seconds,omitempty"`
 
-	Warnings []string `json:"warnings,omitempty"` // about the change that returns the cluster
+	Keys ClusterKeys `json:"keys,omitzero"`
+
+	Warnings []string   `json:"warnings,omitempty"` // about the change that returns the cluster
+	Exposed  []Exposure `json:"exposed,omitempty"`  // by the host that the change has revoked, removed or replaced
 }
 
 // LeaseChange is a request to change the lease duration.
@@ -399,6 +402,9 @@ type Member struct {
 	NeededFileBytes int64 `json:"needed_file_bytes"`
 
 	State MemberState `json:"state,omitempty"` // in service, in maintenance or shut down, as the node last announced
+
+	Key     string `json:"key,omitempty"`     // the SHA-256 fingerprint of the pinned public key
+	Revoked bool   `json:"revoked,omitempty"` // the host is shut out
 
 	// In a grown cluster, Votes counts the guests for which the node holds a third vote. EndedSeats counts its lease
 	// records of former replicas and removed guests, which wait for another node's confirmation.

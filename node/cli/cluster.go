@@ -42,7 +42,7 @@ func clusterCommand() *cli.Command {
 				"A node of a grown cluster cannot leave while another node answers. Use 'vmctl cluster remove'.",
 			Action: clusterLeave,
 		},
-		resolveCommand(),
+		resolveCommand(), revokeCommand(), rotateKeysCommand(),
 	}, growthCommands()...)...)
 }
 
@@ -160,6 +160,7 @@ func printClusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 		printPaths(w, m)
 	}
 	printVersions(w, cluster.Members)
+	printKeys(w, cluster)
 }
 
 // printVersions lists the software and the web console of each node.
@@ -227,6 +228,9 @@ func cpuOvercommitWarnings(cluster *api.Cluster) (warnings []string) {
 // reachabilityText formats whether a cluster member is reachable, and whether it is in maintenance
 // or was shut down.
 func reachabilityText(m api.Member) string {
+	if m.Revoked {
+		return "NO, revoked"
+	}
 	text := ifElse(m.Reachable, "yes", "NO")
 	switch m.State {
 	case api.MemberMaintenance:

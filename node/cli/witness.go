@@ -31,7 +31,11 @@ func witnessCommand() *cli.Command {
 		},
 		&cli.Command{
 			Name: "token", Usage: "print the token for adding this witness to a cluster; run this on the witness",
-			Flags: []cli.Flag{stateDir}, Action: witnessToken,
+			Flags: []cli.Flag{
+				stateDir,
+				&cli.StringFlag{Name: "cluster", Usage: "print the token that replaces the pinned keys of the cluster with this `NAME` or ID"},
+			},
+			Action: witnessToken,
 		},
 		&cli.Command{
 			Name: "add", Usage: "add the witness at ADDR:PORT to this cluster", ArgsUsage: "[ADDR:PORT]",
@@ -67,7 +71,7 @@ func witnessToken(c *cli.Context) error {
 	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	token, command, err := witness.Invitation(c.String("state-dir"))
+	token, command, err := witness.Invitation(c.String("state-dir"), c.String("cluster"))
 	if err != nil {
 		return err
 	}

@@ -35,6 +35,7 @@ type directoryMessage struct {
 type sharedToken struct {
 	Remaining time.Duration `msgpack:"remaining"`
 	UsedBy    string        `msgpack:"used_by"`
+	IsVoid    bool          `msgpack:"void,omitempty"`
 }
 
 // ServeDirectory is a transport.ConnHandler.
@@ -99,13 +100,13 @@ func (m *Members) mergeToken(key string, theirs *sharedToken) (merged *sharedTok
 		case isUnknown && theirs == nil:
 			return nil
 		case isUnknown:
-			row.Value = joinToken{Expires: time.Now().Add(theirs.Remaining), UsedBy: theirs.UsedBy}
+			row.Value = joinToken{Expires: time.Now().Add(theirs.Remaining), UsedBy: theirs.UsedBy, IsVoid: theirs.IsVoid}
 			_, err = tokenTable.Put(tx, key, row.Value)
 		case err == nil && theirs != nil && row.Value.UsedBy == "" && theirs.UsedBy != "":
 			row.Value.UsedBy = theirs.UsedBy
 			_, err = tokenTable.Put(tx, key, row.Value)
 		}
-		merged = &sharedToken{Remaining: time.Until(row.Value.Expires), UsedBy: row.Value.UsedBy}
+		merged = &sharedToken{Remaining: time.Until(row.Value.Expires), UsedBy: row.Value.UsedBy, IsVoid: row.Value.IsVoid}
 		return err
 	})
 	return merged, err

@@ -17,6 +17,7 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
+	"vmctl/node/transport/keyring"
 	"vmctl/store"
 )
 
@@ -59,6 +60,7 @@ type joinExtra struct {
 	// Roster is set by a cluster that has grown. Sponsor is the member that admits the node.
 	Roster  *records.Roster `msgpack:"roster,omitempty"`
 	Sponsor string          `msgpack:"sponsor,omitempty"`
+	Keys    keyring.Keyring `msgpack:"keys"` // empty from vmctl 0.3.0
 }
 
 // AdmitJoiningNode handles a join request. The token is consumed and the node is durably recorded
@@ -91,9 +93,16 @@ func (m *Members) AdmitJoiningNode(request transport.JoinRequest, from net.Addr,
 	}
 	record := m.record
 	record.Members = []Member{m.ownMember(), {Name: request.Node, Addr: resolveAdvertised(request.Addr, from), Advertised: request.Addr, Paths: request.Paths}}
+	if former, isReplaced := record.Keys.Pins[request.Node]; isReplaced {
+		record.Joins = max(record.Joins, former.Installation)
+		record.Keys.Pins = record.Keys.Pins.Barring(request.Node, record.Joins)
+	}
 	record.Joins++
 	record.Members[1].Installation, request.Installation = record.Joins, record.Joins
-	extra, err := msgpack.Marshal(joinExtra{Members: record.Members, Witnesses: record.Witnesses, Joins: record.Joins, Mode: quorumMode, Roster: record.Roster})
+	record.Keys.Pins = record.Keys.Pins.With(request.Node, m.identity.PinFor(request))
+	extra, err := msgpack.Marshal(joinExtra{
+		Members: record.Members, Witnesses: record.Witnesses, Joins: record.Joins, Mode: quorumMode, Roster: record.Roster, Keys: record.Keys,
+	})
 	if err != nil {
 		return transport.JoinReply{}, fmt.Errorf("encode the members: %w", err)
 	}
@@ -124,16 +133,26 @@ func (m *Members) AdmitToRoster(
 	if err != nil {
 		return transport.JoinReply{}, err
 	}
-	record, id := m.MembershipAndTLSIdentity()
-	if id == nil {
-		return transport.JoinReply{}, transport.ErrNoCluster
-	}
-	extra, err := msgpack.Marshal(joinExtra{Members: record.Members, Witnesses: record.Witnesses, Joins: record.Joins, Roster: record.Roster, Sponsor: m.self})
-	if err != nil {
-		return transport.JoinReply{}, fmt.Errorf("encode the members: %w", err)
-	}
-	request.Installation = record.Roster.Installations[request.Node]
-	return id.IssueJoinReply(request, extra)
+	return m.certifyEnrolled(request)
+}
+
+// certifyEnrolled pins the key of a node that is in the roster, and issues its certificate.
+func (m *Members) certifyEnrolled(request transport.JoinRequest) (reply transport.JoinReply, err error) {
+	err = m.changeKeys(func(k *keyring.Keyring) error {
+		r := m.record
+		request.Installation = r.Roster.Installations[request.Node]
+		if k.Pins = k.Pins.With(request.Node, m.identity.PinFor(request)); k.Pins[request.Node].IsRevoked() {
+			return model.Errorf(model.Conflict, "node %s was revoked", request.Node).
+				WithHint("Run `vmctl cluster remove %s --confirm-off` on a member, and join again.", request.Node)
+		}
+		extra, err := msgpack.Marshal(joinExtra{Members: r.Members, Witnesses: r.Witnesses, Joins: r.Joins, Roster: r.Roster, Sponsor: m.self, Keys: *k})
+		if err != nil {
+			return fmt.Errorf("encode the members: %w", err)
+		}
+		reply, err = m.identity.IssueJoinReply(request, extra)
+		return err
+	})
+	return reply, err
 }
 
 // checkToken is like useToken, but leaves the token valid. It returns the node that has used it.
@@ -170,6 +189,8 @@ func validToken(tx *store.Tx, request transport.JoinRequest, mayRepeat bool) (jo
 	case row.Value.UsedBy != "" && !(mayRepeat && row.Value.UsedBy == request.Node):
 		message := fmt.Sprintf("the token was used already, by %s; create a new one with `vmctl cluster token`", row.Value.UsedBy)
 		err = &wire.RefusedError{Code: string(model.Unsafe), Message: message}
+	case row.Value.IsVoid:
+		err = &wire.RefusedError{Code: string(model.Unsafe), Message: "the token is older than a host's revocation; create a new one with `vmctl cluster token`"}
 	case time.Now().After(row.Value.Expires) || time.Until(row.Value.Expires) > 2*tokenTTL: // or the clock was far ahead
 		err = &wire.RefusedError{Code: string(model.Unsafe), Message: "the token has expired; create a new one with `vmctl cluster token`"}
 	}
@@ -237,12 +258,14 @@ func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText st
 	if err != nil {
 		return Admission{}, model.Errorf(model.Usage, "%v", err)
 	}
-	request := transport.JoinRequest{Node: m.self, Addr: addr, Paths: m.ownPaths(), Seats: true, TakesNames: true, GuestNames: nameHashes(guestNames)}
+	request := transport.JoinRequest{
+		Node: m.self, Addr: addr, Paths: m.ownPaths(), Seats: true, TakesNames: true, PinsKeys: true, GuestNames: nameHashes(guestNames),
+	}
 	id, extraBytes, err := transport.JoinCluster(ctx, memberAddr, token, request)
 	if err != nil {
 		return Admission{}, ConnectErrorWithHint(err,
 			"Check that the agent there runs, that it listens on that address (`vmctl cluster status`), and that the port is open.",
-			"Get a token with `vmctl cluster token` on the node with that address.")
+			"Get a token with `vmctl cluster token` on the node with that address. Revoking or removing a host, and rotating the keys, end all tokens.")
 	}
 	var extra joinExtra
 	if err := wire.Decode(extraBytes, &extra); err != nil {
@@ -253,13 +276,14 @@ func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText st
 			extra.Members[i].Addr = preferDialedAddr(extra.Members[i].Addr, memberAddr)
 		}
 	}
-	credentials := id.Credentials
 	if !extra.Roster.IsActive() {
-		if credentials, err = credentials.Numbered(extra.Joins); err != nil {
+		if id, err = id.Numbered(extra.Joins); err != nil {
 			return Admission{}, err
 		}
 	}
-	record = MembershipRecord{Identity: credentials, Members: extra.Members, Witnesses: extra.Witnesses, Joins: extra.Joins, Roster: extra.Roster}
+	record = MembershipRecord{
+		Identity: id.Credentials, Members: extra.Members, Witnesses: extra.Witnesses, Joins: extra.Joins, Roster: extra.Roster, Keys: extra.Keys,
+	}
 	return Admission{extra.Mode, record, extra.Sponsor}, nil
 }
 

@@ -90,8 +90,7 @@ func (m *Members) Load() error {
 	if err != nil {
 		return fmt.Errorf("load the cluster: %w", err)
 	}
-	m.record = row.Value
-	if m.identity, err = transport.ParseTLSIdentity(row.Value.Identity); err != nil {
+	if m.record, m.identity, err = row.Value.withSettledKeys(m.self); err != nil {
 		return err
 	}
 	return errors.Join(m.updateMemberAddr(m.self, m.addr, nil), m.updateMemberPaths(m.self, m.ownPaths()))
@@ -105,9 +104,12 @@ func (m *Members) ownMember() Member {
 // save stores record durably, in one transaction with the given changes, and then makes it current.
 // The caller must hold m.mu.
 func (m *Members) save(record MembershipRecord, with ...func(*store.Tx) error) error {
-	identity, err := transport.ParseTLSIdentity(record.Identity)
+	record, identity, err := record.withSettledKeys(m.self)
 	if err != nil {
 		return err
+	}
+	if record.Keys.Pins.BarsMoreThan(m.record.Keys.Pins) {
+		with = append(with, voidTokens)
 	}
 	err = m.db.Update(func(tx *store.Tx) error {
 		_, err := MembershipTable.Put(tx, store.SingletonKey, record)
@@ -127,6 +129,11 @@ func (m *Members) save(record MembershipRecord, with ...func(*store.Tx) error) e
 }
 
 func (m *Members) setLocked(record MembershipRecord, identity *transport.TLSIdentity) {
+	for node, pin := range record.Keys.Pins {
+		if pin.Installation > m.record.Keys.Pins[node].Installation { // the refused host may have joined anew
+			m.refusals.Delete(node)
+		}
+	}
 	close(m.changed)
 	m.record, m.identity, m.changed = record, identity, make(chan struct{})
 	m.requireInstallations(record)

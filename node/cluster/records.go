@@ -5,6 +5,7 @@ import (
 
 	"vmctl/node/records"
 	"vmctl/node/transport"
+	"vmctl/node/transport/keyring"
 	"vmctl/store"
 )
 
@@ -22,6 +23,16 @@ type MembershipRecord struct {
 	Roster *records.Roster `msgpack:"roster,omitempty"`
 	// ReachedAt is the address at which another node last reached this one. A DHCP server may give it to that node next.
 	ReachedAt string `msgpack:"reached_at,omitempty"`
+	// Keys is dropped by vmctl 0.3.0, and then comes back from the other nodes.
+	Keys     keyring.Keyring           `msgpack:"keys"`
+	Receipts map[string]WitnessReceipt `msgpack:"receipts,omitempty"` // by the witness's ID
+}
+
+// WitnessReceipt describes the pins that a witness has last confirmed to this node.
+type WitnessReceipt struct {
+	Digest     string `msgpack:"digest"` // see keyring.Keyring.WitnessDigest
+	Rotation   uint64 `msgpack:"rotation"`
+	IsComplete bool   `msgpack:"complete"` // the witness does not depend on the CA
 }
 
 // Member is a node of the cluster and its addresses.
@@ -48,6 +59,7 @@ type Witness struct {
 type joinToken struct {
 	Expires time.Time `msgpack:"expires"`
 	UsedBy  string    `msgpack:"used_by"`
+	IsVoid  bool      `msgpack:"void,omitempty"` // a host was shut out, which may have made it
 }
 
 // LocalNodeRecord is this node's stored record about itself.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -20,7 +21,7 @@ import (
 func (p *Peers) StartGate(databasePath string) error {
 	m := p.Members
 	m.gate.IsPresent = p.Presence.IsPresent
-	m.gate.OnRefusal = func(name string, why lineage.Standing) { m.refusals.Store(name, Refusal{name, why, time.Now()}) }
+	m.gate.OnRefusal = m.noteRefusal
 	err := m.gate.Start(lineage.PlaceOf(databasePath), m.HasPeers())
 	record, _ := m.MembershipAndTLSIdentity()
 	m.requireInstallations(record)
@@ -56,6 +57,14 @@ type Refusal struct {
 	at   time.Time
 }
 
+func (m *Members) noteRefusal(name string, why lineage.Standing) {
+	m.refusals.Store(name, Refusal{name, why, time.Now()})
+}
+
+func (m *Members) isPresent(node string) bool {
+	return m.gate.IsPresent != nil && m.gate.IsPresent(node)
+}
+
 // RecentRefusals returns the last refusal of each name within the given time.
 func (m *Members) RecentRefusals(within time.Duration) (list []Refusal) {
 	for _, value := range m.refusals.Range {
@@ -69,6 +78,9 @@ func (m *Members) RecentRefusals(within time.Duration) (list []Refusal) {
 func (m *Members) requireInstallations(record MembershipRecord) {
 	for _, member := range record.Members {
 		m.gate.Require(record.Identity.Cluster, member.Name, member.Installation)
+	}
+	for node, barred := range record.Keys.Pins.Bars() {
+		m.gate.Require(record.Identity.Cluster, node, barred)
 	}
 }
 
@@ -102,11 +114,25 @@ func (m *Members) connect(
 	}
 	to.Gate = m.gate
 	began := time.Now()
-	conn, err := id.Dial(ctx, to, purpose, guest, opts)
-	if purpose != vote.PurposeSweep { // former witnesses are swept too, and have no say
+	conn, err := m.dialWithCurrentKey(ctx, id, to, purpose, guest, opts)
+	if purpose != vote.PurposeSweep && purpose != transport.PurposePins { // former witnesses get these too, and have no say
 		m.heedAnswer(to, began, err)
 	}
 	return conn, err
+}
+
+// dialWithCurrentKey repeats a handshake that this node's own rotation has overtaken. The other end takes the former key for that of a copy.
+func (m *Members) dialWithCurrentKey(
+	ctx context.Context, id *transport.TLSIdentity, to transport.DialTarget, purpose, guest string, opts wire.Options,
+) (*wire.Conn, error) {
+	for {
+		conn, err := id.Dial(ctx, to, purpose, guest, opts)
+		current := m.Identity()
+		if err == nil || current == nil || current.Cluster != id.Cluster || bytes.Equal(current.Key, id.Key) {
+			return conn, err
+		}
+		id = current
+	}
 }
 
 // heedAnswer acts on the result of a handshake. A witness can withhold its vote, but must not be able to stop running guests. It is
@@ -118,7 +144,7 @@ func (m *Members) heedAnswer(to transport.DialTarget, began time.Time, err error
 	case err == nil && isWitness:
 		m.isVouchedFor.Store(true)
 	case code == lineage.CodeWitnessCopied && isWitness:
-		m.refusals.Store(to.Name, Refusal{to.Name, lineage.Copied, time.Now()})
+		m.noteRefusal(to.Name, lineage.Copied)
 	case lineage.Standing(code).IsFinal() && !isWitness, code == string(lineage.Copied) && m.gate.HasRebooted() && !m.isVouchedFor.Load():
 		m.gate.AcceptVerdict(lineage.Standing(code), began)
 	}
@@ -153,7 +179,7 @@ func (m *Members) probe(ctx context.Context, to transport.DialTarget, purpose st
 	if to.Gate = m.gate; !m.IsTrusted() {
 		to.Gate = showOnly{m.gate}
 	}
-	conn, err := id.Dial(ctx, to, purpose, "", wire.Options{})
+	conn, err := m.dialWithCurrentKey(ctx, id, to, purpose, "", wire.Options{})
 	if m.heedAnswer(to, began, err); err == nil {
 		conn.Close()
 	} else if refusalCode(err) == lineage.CodeConfirmed {
@@ -195,5 +221,10 @@ func (a memberAuthorizer) Authorize(hello wire.Hello, chain []*x509.Certificate)
 	if record.Roster.IsActive() && hello.Installation > record.Joins && hello.Cluster == record.Identity.Cluster {
 		return fmt.Errorf("node %s has not heard of the new host of node %q yet", a.members.self, hello.Node)
 	}
-	return a.NodeAuthorizer.Authorize(hello, chain)
+	err := a.NodeAuthorizer.Authorize(hello, chain)
+	// A handshake with the former key of a node that is up has merely been overtaken by its rotation.
+	if former, ok := errors.AsType[*transport.FormerKeyError](err); ok && !(former.IsSameHost && a.members.isPresent(hello.Node)) {
+		a.members.noteRefusal(hello.Node, lineage.Standing(former.Code()))
+	}
+	return err
 }

@@ -11,6 +11,7 @@ import (
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/transport"
+	"vmctl/node/transport/keyring"
 	"vmctl/vm/specs"
 )
 
@@ -32,6 +33,8 @@ type SyncMessage struct {
 	More bool `msgpack:"more,omitempty"`
 	// Roster is nil if the cluster has never grown.
 	Roster *records.Roster `msgpack:"roster,omitempty"`
+	// Keys is nil from vmctl 0.3.0.
+	Keys *keyring.Keyring `msgpack:"keys,omitempty"`
 	// Digest summarizes the sender's records, settings and backup records. Only a grown cluster uses it.
 	Digest uint64 `msgpack:"digest,omitempty"`
 	// Brief is set if Versions, Settings and Backups are left out, in the expectation that the digests

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -191,6 +192,9 @@ func (x *RecordSyncer) round(ctx context.Context, node string, brief bool) (done
 	if err := transport.Call(conn, ours, &theirs); err != nil {
 		return false, err
 	}
+	if err := x.members.mergeKeys(conn, node, theirs.Keys); err != nil {
+		return false, err
+	}
 	if done, err = x.conclude(node, ours, theirs); err == nil {
 		x.updatePeerAddr(theirs, conn)
 	}
@@ -216,6 +220,9 @@ func (x *RecordSyncer) conclude(node string, ours, theirs SyncMessage) (done boo
 func (x *RecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	var theirs SyncMessage
 	err := transport.ServeCall(conn, &theirs, func() (any, error) {
+		if err := x.members.mergeKeys(conn, hello.Node, theirs.Keys); err != nil {
+			return nil, err
+		}
 		// Merge the caller's records before collecting the answer, so that the answer reflects the
 		// changes of both nodes.
 		if err := x.MergeFromPeer(hello.Node, theirs); err != nil {
@@ -225,7 +232,8 @@ func (x *RecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, hello wire.
 		if err := x.members.setReachedAt(conn.LocalAddr()); err != nil {
 			x.log.Warn("cannot store the address of this node", "error", err)
 		}
-		return x.messageFor(hello.Node, theirs.Brief)
+		answer, err := x.messageFor(hello.Node, theirs.Brief)
+		return answer, cmp.Or(err, checkNotShutOut(x.members.Identity(), conn, hello.Node)) // the answer may have a CA that excludes the caller
 	})
 	if err == nil {
 		err = x.pruneTombstones()
@@ -258,7 +266,7 @@ func (x *RecordSyncer) messageFor(node string, brief bool) (SyncMessage, error) 
 	x.mu.Unlock()
 	k, err := all.delta(peerVersions, brief)
 	k.Witnesses, k.Roster, k.Node, k.State, k.Diverged = record.Witnesses, record.Roster, info, state, diverged
-	if isJoining {
+	if k.Keys = &record.Keys; isJoining {
 		k.Backups = nil
 	} else if record.Roster.IsActive() {
 		k.Digest = all.digest

@@ -19,6 +19,8 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/task"
+	"vmctl/node/transport"
+	"vmctl/node/transport/keyring"
 	"vmctl/vm/wait"
 )
 
@@ -49,6 +51,7 @@ type MemberConfig struct {
 	InitialCluster, Token     string
 	Bootstrap                 bool
 	CAFile, CertFile, KeyFile string
+	PinsFile                  string
 }
 
 // process is a running etcd member. It exits when its standard input is closed, and so with the agent.
@@ -58,6 +61,10 @@ type process struct {
 	stdin   io.Closer
 	exited  chan struct{}
 	started time.Time
+
+	identity  *transport.TLSIdentity // at its start
+	pins      keyring.Pins           // in its file
+	revokedAt time.Time              // when a host was first shut out after its start
 }
 
 func (p *process) hasExited() bool {
@@ -101,6 +108,7 @@ func (r *Registry) memberConfig(roster *records.Roster) (MemberConfig, bool) {
 		Name: r.Node, DataDir: filepath.Join(r.Dir, fmt.Sprintf("data-%s-%d", token, self.Added)), InitialCluster: strings.Join(cluster, ","), Token: token,
 		ClientURL: clientURL(self.Addr), PeerURL: peerURL(self.Addr), ListenClient: clientURL(listen), ListenPeer: peerURL(listen),
 		CAFile: filepath.Join(r.Dir, "ca.crt"), CertFile: filepath.Join(r.Dir, "member.crt"), KeyFile: filepath.Join(r.Dir, "member.key"),
+		PinsFile: r.pinsPath(),
 	}, true
 }
 
@@ -129,7 +137,7 @@ func (r *Registry) startMember(config MemberConfig) error {
 		return err
 	}
 	err = errors.Join(os.MkdirAll(r.Dir, 0o700), os.WriteFile(config.CAFile, credentials.CA, 0o600),
-		os.WriteFile(config.CertFile, credentials.Cert, 0o600), os.WriteFile(config.KeyFile, credentials.Key, 0o600))
+		os.WriteFile(config.CertFile, credentials.Cert, 0o600), os.WriteFile(config.KeyFile, credentials.Key, 0o600), r.writePins(id.Pins))
 	if err != nil {
 		return err
 	}
@@ -150,7 +158,7 @@ func (r *Registry) startMember(config MemberConfig) error {
 	if err != nil {
 		return err
 	}
-	p := &process{dataDir: config.DataDir, cmd: cmd, stdin: stdin, exited: make(chan struct{}), started: time.Now()}
+	p := &process{dataDir: config.DataDir, cmd: cmd, stdin: stdin, exited: make(chan struct{}), started: time.Now(), identity: id, pins: id.Pins}
 	go func() { _ = cmd.Wait(); close(p.exited) }()
 	r.member = p
 	return json.NewEncoder(stdin).Encode(config)
@@ -196,7 +204,7 @@ func (r *Registry) superviseMember() {
 		return
 	}
 	config, wanted := r.memberConfig(r.Cluster.Roster())
-	if p := r.member; p != nil && p.dataDir == config.DataDir {
+	if p := r.member; p != nil && p.dataDir == config.DataDir && !r.followKeys(p) {
 		if info, err := os.Stat(r.logPath()); err == nil && info.Size() > maxLogSize {
 			_ = os.Truncate(r.logPath(), 0)
 		}

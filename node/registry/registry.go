@@ -22,6 +22,7 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
+	"vmctl/node/transport/keyring"
 )
 
 // requestTimeout limits one operation on etcd. It spans a leader election.
@@ -57,17 +58,19 @@ type Registry struct {
 
 	memberFailure atomic.Pointer[memberFailure]
 
-	mu        sync.Mutex
-	client    *clientv3.Client
-	clientFor string    // the key prefix for which client was opened
-	lastOK    time.Time // when etcd last had a quorum
-	problem   string    // why the last poll failed
+	mu         sync.Mutex
+	client     *clientv3.Client
+	clientFor  string       // the key prefix for which client was opened
+	clientPins keyring.Pins // at that time
+	lastOK     time.Time    // when etcd last had a quorum
+	problem    string       // why the last poll failed
 }
 
 // session is a connection to the etcd of one generation.
 type session struct {
 	*clientv3.Client
-	prefix string
+	prefix   string
+	identity *transport.TLSIdentity
 }
 
 func (r *Registry) open(roster *records.Roster) (session, error) {
@@ -84,8 +87,8 @@ func (r *Registry) open(roster *records.Roster) (session, error) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.clientFor != prefix {
-		config, err := clientTLS(id, roster.External)
+	if r.clientFor != prefix || id.Pins.BarsMoreThan(r.clientPins) && roster.External == nil { // a connection may lead to a revoked host
+		config, err := clientTLS(r.Cluster.Identity, roster.External)
 		if err != nil {
 			return session{}, err
 		}
@@ -94,12 +97,12 @@ func (r *Registry) open(roster *records.Roster) (session, error) {
 			return session{}, err
 		}
 		r.closeLocked()
-		r.client, r.clientFor = client, prefix
+		r.client, r.clientFor, r.clientPins = client, prefix, id.Pins
 	}
 	if !slices.Equal(r.client.Endpoints(), endpoints) {
 		r.client.SetEndpoints(endpoints...)
 	}
-	return session{r.client, prefix}, nil
+	return session{r.client, prefix, id}, nil
 }
 
 func newClient(endpoints []string, config *tls.Config) (*clientv3.Client, error) {
@@ -124,9 +127,9 @@ func (r *Registry) endpoints(roster *records.Roster) (urls []string) {
 	return urls
 }
 
-func clientTLS(id *transport.TLSIdentity, external *records.ExternalEtcd) (*tls.Config, error) {
+func clientTLS(identity func() *transport.TLSIdentity, external *records.ExternalEtcd) (*tls.Config, error) {
 	if external == nil {
-		return id.ServiceClientConfig(ServerName), nil
+		return transport.ServiceClientConfig(ServerName, identity), nil
 	}
 	if !strings.HasPrefix(external.URLs[0], "https://") {
 		return nil, nil

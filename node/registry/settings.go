@@ -15,9 +15,21 @@ import (
 
 	"vmctl/node/model"
 	"vmctl/node/records"
+	"vmctl/node/transport"
 )
 
-func (s session) settingKey(key string) string { return s.prefix + "settings/" + key }
+// settingKey gives each CA its own keys, because the CA's key encrypts the values. They begin empty, as after a rebuild.
+func (s session) settingKey(key string) string {
+	if s.identity.CAGeneration == 0 {
+		return s.prefix + "settings/" + key
+	}
+	return fmt.Sprintf("%s%.8x/%s", s.settingsOfGeneration(), transport.CertFingerprint(s.identity.CACert), key)
+}
+
+// settingsOfGeneration sorts after the keys of all earlier CAs.
+func (s session) settingsOfGeneration() string {
+	return fmt.Sprintf("%ssettings:%020d-", s.prefix, s.identity.CAGeneration)
+}
 
 // settingCipher encrypts the settings. They include the keys of backups, and an external etcd has other readers.
 type settingCipher struct{ cipher.AEAD }
@@ -63,11 +75,10 @@ func (r *Registry) withSettings(ctx context.Context, operation func(context.Cont
 		if err != nil {
 			return err
 		}
-		id := r.Cluster.Identity()
-		if id == nil || roster.Shrunk || !roster.Has(r.Node) {
+		if roster.Shrunk || !roster.Has(r.Node) {
 			return refusal{model.Errorf(model.Conflict, "the cluster has shrunk, or has removed this node")}
 		}
-		c, err := newSettingCipher(id.CAKey)
+		c, err := newSettingCipher(s.identity.CAKey)
 		if err != nil {
 			return refusal{err}
 		}
@@ -122,8 +133,13 @@ type SettingsCursor struct {
 func (r *Registry) SettingsSince(ctx context.Context, since SettingsCursor) (settings map[string]records.Setting, next SettingsCursor, _ error) {
 	settings = map[string]records.Setting{}
 	err := r.withSettings(ctx, func(ctx context.Context, s session, c settingCipher) error {
-		if since.prefix != s.prefix {
+		if since.prefix != s.settingKey("") {
 			since.revision = 0
+		}
+		if since.revision == 0 && s.identity.CAGeneration > 0 { // only a former key opens the earlier ones
+			if _, err := s.Delete(ctx, s.prefix+"settings/", clientv3.WithRange(s.settingsOfGeneration())); err != nil {
+				return err
+			}
 		}
 		got, err := s.Get(ctx, s.settingKey(""), clientv3.WithPrefix(), clientv3.WithMinModRev(since.revision+1))
 		if err != nil {
@@ -135,7 +151,7 @@ func (r *Registry) SettingsSince(ctx context.Context, since SettingsCursor) (set
 				return err
 			}
 		}
-		next = SettingsCursor{s.prefix, got.Header.Revision}
+		next = SettingsCursor{s.settingKey(""), got.Header.Revision}
 		return nil
 	})
 	return settings, next, err

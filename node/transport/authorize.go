@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -40,17 +41,26 @@ func (g NodeAuthorizer) Authorize(hello wire.Hello, chain []*x509.Certificate) e
 	if hello.Cluster != id.Cluster {
 		return fmt.Errorf("node %q belongs to another cluster than %s: %w", hello.Node, id.ClusterName, ErrUntrusted)
 	}
-	if err := verifyMember(id.authority, chain, hello.Node); err != nil {
+	err := id.VerifyNode(chain, hello.Node)
+	if _, isFormer := errors.AsType[*FormerKeyError](err); err != nil && !isFormer {
 		return err
 	}
-	return g.CheckMember(hello.Node)
+	return cmp.Or(g.CheckMember(hello.Node), withRefusalCode(err))
+}
+
+// withRefusalCode tells the holder of a former key to stand down. Only a server does so: a client would take the code for its own refusal.
+func withRefusalCode(err error) error {
+	if former, ok := errors.AsType[*FormerKeyError](err); ok {
+		return fmt.Errorf("%w%.0w", &wire.RefusedError{Code: former.Code(), Message: err.Error()}, err)
+	}
+	return err
 }
 
 // WitnessAuthorizer decides which connections a witness accepts. It admits nodes of enrolled
 // clusters, and admits unauthenticated clients only to enrol.
 type WitnessAuthorizer struct {
-	KeyPair  tls.Certificate
-	LookupCA func(cluster string) (caDER []byte, err error)
+	KeyPair     tls.Certificate
+	LookupTrust func(cluster string) (Trust, error)
 }
 
 // Certificate returns the witness's certificate, which clusters pin.
@@ -61,13 +71,9 @@ func (g WitnessAuthorizer) Authorize(hello wire.Hello, chain []*x509.Certificate
 	if hello.Purpose == PurposeEnrol {
 		return nil
 	}
-	der, err := g.LookupCA(hello.Cluster)
+	trust, err := g.LookupTrust(hello.Cluster)
 	if err != nil {
 		return err
 	}
-	authority, err := x509.ParseCertificate(der)
-	if err != nil {
-		return fmt.Errorf("read the certificate of cluster %s: %w", hello.Cluster, err)
-	}
-	return verifyMember(authority, chain, hello.Node)
+	return withRefusalCode(trust.VerifyNode(chain, hello.Node))
 }

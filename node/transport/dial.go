@@ -38,7 +38,7 @@ type DialTarget struct {
 // other end, such as leases or disk replication. guest names the guest that the connection is for,
 // if any.
 func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
-	check := func(chain []*x509.Certificate) error { return verifyMember(id.authority, chain, to.Name) }
+	check := func(chain []*x509.Certificate) error { return id.VerifyNode(chain, to.Name) }
 	if len(to.Fingerprint) > 0 {
 		check = verifyPinned(to.Fingerprint)
 	}
@@ -63,10 +63,13 @@ func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest s
 		return conn, err
 	}
 	remote.Lineage = welcome.Lineage
-	if _, conn.Progress, err = to.Gate.Admit(remote); err != nil {
+	current, progress, err := to.Gate.Admit(remote)
+	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("connect to %s: %w (%v)", to.Addr, ErrUnreachable, err) // not wrapped, because it is no refusal of this end
 	}
+	conn.Progress = progress
+	conn.CloseWhenDone(current)
 	return conn, nil
 }
 

@@ -6,8 +6,8 @@
 // leases or the database: callbacks decide who may join and what a connection carries.
 //
 // Invariants:
-//   - A client whose certificate was not signed by the cluster's CA can only join or enrol, and
-//     each of these requires its own secret.
+//   - A client without a member's key can only join or enrol, and each of these requires its own secret. The
+//     CA's signature stands in only for a key that is not pinned yet.
 //   - Certificate validity never depends on the wall clock, because edge hosts may boot in 1970 and
 //     must still connect. A node that has left is excluded by membership, not by expiry.
 //   - A connection has a single purpose, named in its handshake.

@@ -3,7 +3,6 @@ package transport
 import (
 	"context"
 	"crypto/x509"
-	"strconv"
 	"time"
 
 	"vmctl/ha/wire"
@@ -31,16 +30,7 @@ func remoteOf(cluster, name string, cert *x509.Certificate, began time.Time) Rem
 	return Remote{Cluster: cluster, Name: name, Installation: installationOf(cert), Serial: cert.SerialNumber.Text(36), Began: began}
 }
 
-func installationOf(cert *x509.Certificate) uint64 {
-	number, _ := strconv.ParseUint(cert.Subject.SerialNumber, 10, 64) // 0 if there is none
-	return number
-}
-
-// Numbered returns the credentials with a certificate of the given installation. A member that runs vmctl 0.3.0 issues none.
-func (s Credentials) Numbered(installation uint64) (Credentials, error) {
-	key, err := x509.ParseECPrivateKey(s.Key)
-	if err == nil {
-		s.Cert, err = s.issue(s.Node, installation, &key.PublicKey)
-	}
-	return s, err
+// Numbered returns the identity with a certificate of the given installation. A member that runs vmctl 0.3.0 issues none.
+func (id *TLSIdentity) Numbered(installation uint64) (*TLSIdentity, error) {
+	return id.issueIdentity(holder{name: id.Node, installation: installation, rotation: id.OwnPin().Rotation}, id.Key)
 }

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -13,7 +14,10 @@ import (
 	"fmt"
 	"math/big"
 	"strconv"
+	"strings"
 	"time"
+
+	"vmctl/node/transport/keyring"
 )
 
 // Certificates are valid for so long that they are accepted whatever a host's clock plausibly
@@ -35,12 +39,17 @@ type Credentials struct {
 	CAKey       []byte `msgpack:"ca_key"`
 	Cert        []byte `msgpack:"cert"`
 	Key         []byte `msgpack:"key"`
+	// Successions are the certificates with which the node's last keys have each vouched for the next, oldest first.
+	Successions [][]byte `msgpack:"successions,omitempty"`
 }
 
-// TLSIdentity holds a node's certificate and key, and the cluster CA that the node trusts. It is
-// immutable.
+// TLSIdentity holds a node's certificate and key, and the keys and the CA that the node trusts. It must
+// not be modified once it is in use.
 type TLSIdentity struct {
 	Credentials
+	Pins         keyring.Pins
+	CAGeneration uint64
+
 	authority    *x509.Certificate
 	authorityKey *ecdsa.PrivateKey
 	keyPair      tls.Certificate
@@ -48,38 +57,63 @@ type TLSIdentity struct {
 
 // NewClusterIdentity creates the CA of a new cluster and returns the identity of the cluster's
 // first node.
-func NewClusterIdentity(clusterID, clusterName, firstNodeName string) (*TLSIdentity, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	if err != nil {
-		return nil, fmt.Errorf("generate the cluster's key: %w", err)
+func NewClusterIdentity(clusterID, clusterName, firstNodeName string) (_ *TLSIdentity, err error) {
+	creds := Credentials{Cluster: clusterID, ClusterName: clusterName}
+	if creds.CACert, creds.CAKey, err = NewAuthority(clusterID, clusterName); err != nil {
+		return nil, err
 	}
-	template := certificateTemplate("vmctl cluster "+clusterName, clusterID)
-	template.IsCA, template.BasicConstraintsValid = true, true
-	template.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature
-	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	if err != nil {
-		return nil, fmt.Errorf("create the cluster's certificate: %w", err)
-	}
-	keyDER, err := x509.MarshalECPrivateKey(key)
-	if err != nil {
-		return nil, fmt.Errorf("encode the cluster's key: %w", err)
-	}
-	creds := Credentials{Cluster: clusterID, ClusterName: clusterName, CACert: der, CAKey: keyDER}
 	nodeKey, err := NewPrivateKeyDER()
 	if err != nil {
 		return nil, err
 	}
-	return creds.issueIdentity(firstNodeName, nodeKey)
+	return creds.issueIdentity(holder{name: firstNodeName}, nodeKey)
 }
 
-// issueIdentity issues a certificate for node and returns the resulting TLSIdentity.
-func (s Credentials) issueIdentity(node string, key []byte) (*TLSIdentity, error) {
+// NewAuthority creates a CA for a cluster.
+func NewAuthority(clusterID, clusterName string) (certDER, keyDER []byte, _ error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, nil, fmt.Errorf("generate the cluster's key: %w", err)
+	}
+	template := certificateTemplate("vmctl cluster "+clusterName, clusterID)
+	template.IsCA, template.BasicConstraintsValid = true, true
+	template.KeyUsage = x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature
+	if certDER, err = x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key); err != nil {
+		return nil, nil, fmt.Errorf("create the cluster's certificate: %w", err)
+	}
+	keyDER, err = x509.MarshalECPrivateKey(key)
+	return certDER, keyDER, err
+}
+
+// holder is what a certificate says about its node.
+type holder struct {
+	name                   string
+	installation, rotation uint64
+	serial                 *big.Int // nil for a new one
+}
+
+func holderOf(cert *x509.Certificate) holder {
+	return holder{cert.Subject.CommonName, installationOf(cert), rotationOf(cert), cert.SerialNumber}
+}
+
+func installationOf(cert *x509.Certificate) uint64 {
+	number, _ := strconv.ParseUint(cert.Subject.SerialNumber, 10, 64) // 0 if there is none
+	return number
+}
+
+func rotationOf(cert *x509.Certificate) uint64 {
+	number, _ := strconv.ParseUint(strings.Join(cert.Subject.OrganizationalUnit, ""), 10, 64) // 0 if there is none
+	return number
+}
+
+// issueIdentity issues a certificate and returns the resulting TLSIdentity.
+func (s Credentials) issueIdentity(to holder, key []byte) (*TLSIdentity, error) {
 	private, err := x509.ParseECPrivateKey(key)
 	if err != nil {
 		return nil, fmt.Errorf("read the node's key: %w", err)
 	}
-	s.Node, s.Key = node, key
-	if s.Cert, err = s.issue(node, 0, &private.PublicKey); err != nil {
+	s.Node, s.Key = to.name, key
+	if s.Cert, err = s.issue(to, &private.PublicKey); err != nil {
 		return nil, err
 	}
 	return ParseTLSIdentity(s)
@@ -99,7 +133,10 @@ func ParseTLSIdentity(stored Credentials) (*TLSIdentity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the node's key: %w", err)
 	}
-	id.keyPair = tls.Certificate{Certificate: [][]byte{stored.Cert, stored.CACert}, PrivateKey: key}
+	id.keyPair = tls.Certificate{Certificate: append([][]byte{stored.Cert, stored.CACert}, stored.Successions...), PrivateKey: key}
+	if id.keyPair.Leaf, err = x509.ParseCertificate(stored.Cert); err != nil {
+		return nil, fmt.Errorf("read the node's certificate: %w", err)
+	}
 	return id, nil
 }
 
@@ -113,7 +150,7 @@ func NewPrivateKeyDER() ([]byte, error) {
 }
 
 // issue signs a certificate for a node of this cluster.
-func (s Credentials) issue(node string, installation uint64, public *ecdsa.PublicKey) ([]byte, error) {
+func (s Credentials) issue(to holder, public *ecdsa.PublicKey) ([]byte, error) {
 	authority, err := x509.ParseCertificate(s.CACert)
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster's certificate: %w", err)
@@ -122,15 +159,19 @@ func (s Credentials) issue(node string, installation uint64, public *ecdsa.Publi
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster's key: %w", err)
 	}
-	template := certificateTemplate(node, s.Cluster)
-	if template.DNSNames = []string{node}; installation != 0 {
-		template.Subject.SerialNumber = strconv.FormatUint(installation, 10)
+	template := certificateTemplate(to.name, s.Cluster)
+	template.DNSNames, template.SerialNumber = []string{to.name}, cmp.Or(to.serial, template.SerialNumber)
+	if to.installation != 0 {
+		template.Subject.SerialNumber = strconv.FormatUint(to.installation, 10)
+	}
+	if to.rotation != 0 {
+		template.Subject.OrganizationalUnit = []string{strconv.FormatUint(to.rotation, 10)}
 	}
 	template.KeyUsage = x509.KeyUsageDigitalSignature
 	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}
 	der, err := x509.CreateCertificate(rand.Reader, template, authority, public, key)
 	if err != nil {
-		return nil, fmt.Errorf("sign the certificate of node %s: %w", node, err)
+		return nil, fmt.Errorf("sign the certificate of node %s: %w", to.name, err)
 	}
 	return der, nil
 }
@@ -151,17 +192,21 @@ func certificateTemplate(name, cluster string) *x509.Certificate {
 // ErrUntrusted means that the remote end did not present a certificate that this cluster trusts.
 var ErrUntrusted = errors.New("not a node of this cluster")
 
-// verifyMember checks that authority issued the leaf of chain to node. An empty name matches no
-// certificate.
+// verifyMember checks that authority issued the leaf of chain to node.
 func verifyMember(authority *x509.Certificate, chain []*x509.Certificate, node string) error {
+	if err := verifyName(chain, node); err != nil {
+		return err
+	}
+	return verifySignedBy(authority, chain[0])
+}
+
+// verifyName checks that the leaf of chain names node. An empty name matches no certificate.
+func verifyName(chain []*x509.Certificate, node string) error {
 	if len(chain) == 0 {
 		return fmt.Errorf("node %q presented no certificate: %w", node, ErrUntrusted)
 	}
 	if node == "" {
 		return fmt.Errorf("verify the certificate of %q: no node name was given: %w", chain[0].Subject.CommonName, ErrUntrusted)
-	}
-	if err := verifySignedBy(authority, chain[0]); err != nil {
-		return err
 	}
 	if chain[0].Subject.CommonName != node {
 		return fmt.Errorf("certificate is for node %q, not %q: %w", chain[0].Subject.CommonName, node, ErrUntrusted)

@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"vmctl/ha/wire"
+	"vmctl/node/transport/keyring"
 )
 
 // The connection types (purposes) for joining a cluster and for enrolling with a witness.
@@ -29,6 +30,8 @@ type JoinRequest struct {
 	GuestNames []uint64 `msgpack:"guest_names,omitempty"`
 	// TakesNames is set if the node can take the name of a removed member of a grown cluster.
 	TakesNames bool `msgpack:"takes_names,omitempty"`
+	// PinsKeys is set if the node checks the keys of the other nodes, and not only the CA.
+	PinsKeys bool `msgpack:"pins_keys,omitempty"`
 	// Installation is not sent. The admitting member chooses it for the certificate.
 	Installation uint64 `msgpack:"-"`
 }
@@ -70,6 +73,11 @@ func JoinCluster(ctx context.Context, memberAddr string, token OneTimeToken, req
 	return id, reply.ClusterState, nil
 }
 
+// PinFor returns the pin of the certificate that IssueJoinReply issues.
+func (id *TLSIdentity) PinFor(request JoinRequest) keyring.Pin {
+	return keyring.Pin{Installation: request.Installation, Rotation: id.OwnPin().Rotation, Key: string(request.PublicKey), Legacy: !request.PinsKeys}
+}
+
 // IssueJoinReply issues a certificate to a joining node and returns the reply. The caller must have
 // validated the request, including its secret.
 func (id *TLSIdentity) IssueJoinReply(request JoinRequest, clusterState []byte) (JoinReply, error) {
@@ -82,7 +90,7 @@ func (id *TLSIdentity) IssueJoinReply(request JoinRequest, clusterState []byte) 
 		return JoinReply{}, errors.New("read the joining node's key: not an ECDSA key")
 	}
 	creds := Credentials{Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert, CAKey: id.CAKey}
-	if creds.Cert, err = id.issue(request.Node, request.Installation, public); err != nil {
+	if creds.Cert, err = id.issue(holder{name: request.Node, installation: request.Installation, rotation: id.OwnPin().Rotation}, public); err != nil {
 		return JoinReply{}, err
 	}
 	return JoinReply{Credentials: creds, ClusterState: clusterState}, nil
@@ -94,7 +102,12 @@ type WitnessEnrolRequest struct {
 	Cluster     string `msgpack:"cluster"`
 	ClusterName string `msgpack:"cluster_name"`
 	CACert      []byte `msgpack:"ca_cert"`
+	// Pins lacks the revoked ones, because the request must fit into a small frame.
+	Pins keyring.Pins `msgpack:"pins,omitempty"`
 }
+
+// Trust returns what the witness is to store.
+func (r WitnessEnrolRequest) Trust() Trust { return Trust{CACert: r.CACert, Pins: r.Pins} }
 
 // WitnessEnrolReply carries the witness's name.
 type WitnessEnrolReply struct {
@@ -103,7 +116,7 @@ type WitnessEnrolReply struct {
 
 // EnrolWithWitness asks the witness at addr to serve this cluster.
 func (id *TLSIdentity) EnrolWithWitness(ctx context.Context, addr string, token OneTimeToken) (WitnessEnrolReply, error) {
-	request := WitnessEnrolRequest{Secret: token.Secret, Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert}
+	request := WitnessEnrolRequest{Secret: token.Secret, Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert, Pins: id.Pins.Live()}
 	var reply WitnessEnrolReply
 	hello := wire.Hello{Cluster: id.Cluster, Node: id.Node, Purpose: PurposeEnrol}
 	if err := callPinned(ctx, addr, &id.keyPair, token.Fingerprint, hello, request, &reply); err != nil {

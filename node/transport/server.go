@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -112,6 +113,15 @@ func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Tracke
 	s.Handlers[hello.Purpose](ctx, conn, hello)
 }
 
+// unknownPurpose begins the same refusal in every release.
+const unknownPurpose = "this program does not serve connections for"
+
+// IsUnknownPurpose reports whether a dial has failed because the other end runs an older vmctl.
+func IsUnknownPurpose(err error) bool {
+	refused, ok := errors.AsType[*wire.RefusedError](err)
+	return ok && strings.HasPrefix(refused.Message, unknownPurpose)
+}
+
 func isAuthenticated(hello wire.Hello) bool {
 	return hello.Purpose != PurposeJoin && hello.Purpose != PurposeEnrol
 }
@@ -152,7 +162,7 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.Tr
 	}
 	hello, err := wire.ServerHandshake(conn, welcome, func(h wire.Hello) error {
 		if h.Installation = installation; s.Handlers[h.Purpose] == nil {
-			return fmt.Errorf("this program does not serve connections for %q", h.Purpose)
+			return fmt.Errorf("%s %q", unknownPurpose, h.Purpose)
 		}
 		if err := s.Authorizer.Authorize(h, chain); err != nil || s.Gate == nil || !isAuthenticated(h) {
 			return err

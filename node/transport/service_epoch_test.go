@@ -57,10 +57,10 @@ func TestServiceAtTheEpoch(t *testing.T) {
 	releasedMember.ClientCAs = x509.NewCertPool()
 	releasedMember.ClientCAs.AddCert(id.authority)
 	for what, ends := range map[string][2]*tls.Config{
-		"an agent":                         {id.ServiceClientConfig(name), member(epoch)},
+		"an agent":                         {ServiceClientConfig(name, func() *TLSIdentity { return id }), member(epoch)},
 		"another member":                   {member(epoch), member(epoch)},
 		"an agent of the release":          {releasedAgent, member(today)},
-		"an agent to the release's member": {id.ServiceClientConfig(name), releasedMember},
+		"an agent to the release's member": {ServiceClientConfig(name, func() *TLSIdentity { return id }), releasedMember},
 		"a member to the release's member": {member(today), releasedMember},
 	} {
 		near, far := net.Pipe()

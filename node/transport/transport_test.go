@@ -173,10 +173,10 @@ func TestEmptyNodeNameIsRefused(t *testing.T) {
 	}
 	authorizers := map[string]ConnAuthorizer{
 		"node":    NodeAuthorizer{Identity: func() *TLSIdentity { return a.id }, CheckMember: func(string) error { return nil }},
-		"witness": WitnessAuthorizer{LookupCA: func(string) ([]byte, error) { return a.id.CACert, nil }},
+		"witness": WitnessAuthorizer{LookupTrust: func(string) (Trust, error) { return a.id.Trust(), nil }},
 	}
 	for _, issuedTo := range []string{"a", ""} {
-		id, err := a.id.issueIdentity(issuedTo, a.id.Key)
+		id, err := a.id.issueIdentity(holder{name: issuedTo}, a.id.Key)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -215,11 +215,11 @@ func TestWitness(t *testing.T) {
 		t.Fatal(err)
 	}
 	enrolled := map[string][]byte{}
-	authorizer := WitnessAuthorizer{KeyPair: pair, LookupCA: func(cluster string) ([]byte, error) {
+	authorizer := WitnessAuthorizer{KeyPair: pair, LookupTrust: func(cluster string) (Trust, error) {
 		if der := enrolled[cluster]; der != nil {
-			return der, nil
+			return Trust{CACert: der}, nil
 		}
-		return nil, errors.New("cluster is not enrolled here")
+		return Trust{}, errors.New("cluster is not enrolled here")
 	}}
 	addr := serve(t, &Server{Self: "w", Authorizer: authorizer, Handlers: map[string]ConnHandler{
 		purposeEcho: echo,

@@ -10,5 +10,6 @@
 //   - A start is counted durably before the first vote is cast.
 //   - A cluster is served only after it has enrolled with a token issued by this witness, and each
 //     token is valid once.
+//   - Only a pinned node changes its cluster's pins, or the holder of a token for that very cluster.
 //   - A witness exits if a failed write leaves it unknown which votes are stored.
 package witness

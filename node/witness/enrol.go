@@ -1,9 +1,7 @@
 package witness
 
 import (
-	"bytes"
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"strings"
@@ -34,30 +32,41 @@ func (w *witnessServer) serveEnrol(_ context.Context, conn *wire.Conn, hello wir
 		if request.Cluster != hello.Cluster {
 			return nil, refuse(model.Usage, "the request names two clusters")
 		}
-		return transport.WitnessEnrolReply{Witness: w.self.Name}, w.enrol(request)
+		isMember := func(t transport.Trust) bool { return t.VerifyNode(conn.PeerCertificates(), hello.Node) == nil }
+		return transport.WitnessEnrolReply{Witness: w.self.Name}, w.enrol(request, isMember)
 	})
 	if err != nil {
 		w.config.Log.Info("enrolment refused", "cluster", hello.Cluster, "error", err)
 	}
 }
 
-// enrol registers a cluster if the request carries the current token.
-func (w *witnessServer) enrol(request transport.WitnessEnrolRequest) error {
+// enrol registers a cluster if the request carries the current token. isMember tells whether the sender is a node of a known cluster.
+func (w *witnessServer) enrol(request transport.WitnessEnrolRequest, isMember func(transport.Trust) bool) error {
 	if err := checkRequest(request); err != nil {
 		return err
 	}
 	w.enrolMu.Lock()
 	defer w.enrolMu.Unlock()
-	if err := w.useToken(request.Secret, func() error { return w.checkIDUnclaimed(request) }); err != nil {
+	record, err := w.loadClusterRecord(request.Cluster)
+	var claimed error
+	isOverride := false
+	if err == nil {
+		claimed = checkIDUnclaimed(request, record.Trust, isMember)
+		isOverride, err = w.isOverride(request, record.Name)
+	} else if errors.Is(err, store.ErrNotFound) {
+		record, err = clusterRecord{Name: request.ClusterName, Trust: request.Trust()}, nil
+	}
+	if err != nil {
 		return err
 	}
-	record := clusterRecord{Name: request.ClusterName, CACert: request.CACert}
-	err := w.db.Update(func(tx *store.Tx) error {
-		_, err := clusterTable.Put(tx, request.Cluster, record)
+	if isOverride {
+		return w.override(request, record)
+	}
+	if err := w.useToken(request.Secret, func() error { return claimed }); err != nil {
 		return err
-	})
-	if err != nil {
-		return fmt.Errorf("store the cluster: %w", err)
+	}
+	if err := w.storeClusterRecord(request.Cluster, record); err != nil {
+		return err
 	}
 	if err := w.votes.OpenSinglePair(request.Cluster, request.ClusterName, pairLimits); err != nil {
 		return err
@@ -73,8 +82,8 @@ func checkRequest(request transport.WitnessEnrolRequest) error {
 	if id, err := uuid.Parse(request.Cluster); err != nil || id.String() != request.Cluster {
 		return refuse(model.Usage, "the request has no cluster id")
 	}
-	if _, err := x509.ParseCertificate(request.CACert); err != nil {
-		return refuse(model.Usage, "the request has no certificate of the cluster")
+	if err := checkTrust(request.Trust()); err != nil {
+		return err
 	}
 	name := request.ClusterName
 	if name == "" || len(name) > maxNameLength || strings.ContainsFunc(name, unicode.IsControl) {
@@ -83,17 +92,22 @@ func checkRequest(request transport.WitnessEnrolRequest) error {
 	return nil
 }
 
-// checkIDUnclaimed rejects a cluster ID that is enrolled with a different CA. A token must not give
-// access to an existing cluster.
-func (w *witnessServer) checkIDUnclaimed(request transport.WitnessEnrolRequest) error {
-	enrolled, err := w.loadClusterRecord(request.Cluster)
-	switch {
-	case errors.Is(err, store.ErrNotFound):
+// checkIDUnclaimed rejects a stranger that names an enrolled cluster. An ordinary token must not give access to one.
+func checkIDUnclaimed(request transport.WitnessEnrolRequest, enrolled transport.Trust, isMember func(transport.Trust) bool) error {
+	if isMember(enrolled) {
 		return nil
-	case err != nil:
+	}
+	return refuse(model.Unsafe, "this witness already knows the cluster, but with another certificate or other keys; "+
+		"to replace them, get a token with `vmctl witness token --cluster "+request.Cluster+"`")
+}
+
+func (w *witnessServer) storeClusterRecord(id string, record clusterRecord) error {
+	err := w.db.Update(func(tx *store.Tx) error {
+		_, err := clusterTable.Put(tx, id, record)
 		return err
-	case !bytes.Equal(enrolled.CACert, request.CACert):
-		return refuse(model.Unsafe, "this witness already knows the cluster, but with another certificate")
+	})
+	if err != nil {
+		return fmt.Errorf("store the cluster: %w", err)
 	}
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"vmctl/node/model"
 	"vmctl/node/transport"
+	"vmctl/store/durable"
 )
 
 // tokenFile holds the token for the next enrolment. The token is replaced after each use.
@@ -25,14 +26,22 @@ func ReadEnrolToken(stateDir string) (string, error) {
 }
 
 // Invitation returns the token for the next enrolment with this machine's present address, and the command that
-// uses it.
-func Invitation(stateDir string) (tokenText, command string, err error) {
+// uses it. With the name or the ID of a cluster, it returns the token that replaces that cluster's pins instead.
+func Invitation(stateDir, cluster string) (tokenText, command string, err error) {
 	if tokenText, err = ReadEnrolToken(stateDir); err != nil {
 		return "", "", model.Errorf(model.NotFound, "%v", err).
 			WithHint("Run this command on the witness's machine, after the witness has started once. Give its directory with --state-dir.")
 	}
 	if token, err := transport.ParseOneTimeToken(tokenText, transport.WitnessToken); err == nil {
 		token.Addr = transport.DialableAddr(token.Addr)
+		if cluster != "" {
+			key, err := readOverrideKey(stateDir)
+			if err != nil {
+				return "", "", err
+			}
+			token.Secret = overrideSecret(key, cluster)
+			return token.String(), "vmctl cluster revoke NODE --witness-token " + token.String(), nil
+		}
 		tokenText = token.String()
 	}
 	return tokenText, transport.CommandForToken(tokenText, transport.WitnessToken), nil
@@ -41,6 +50,11 @@ func Invitation(stateDir string) (tokenText, command string, err error) {
 // ensureToken creates a token unless the file holds a valid one for this witness. A power failure
 // can leave the file empty.
 func (w *witnessServer) ensureToken() error {
+	if _, err := readOverrideKey(w.config.StateDir); err != nil {
+		if err := w.newOverrideKey(); err != nil {
+			return err
+		}
+	}
 	text, err := ReadEnrolToken(w.config.StateDir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -65,11 +79,20 @@ func (w *witnessServer) newToken() error {
 
 func (w *witnessServer) writeToken(token transport.OneTimeToken) error {
 	token.Addr = w.config.Listen
-	path := filepath.Join(w.config.StateDir, tokenFile)
-	if err := os.WriteFile(path+".new", []byte(token.String()+"\n"), 0o600); err != nil {
-		return fmt.Errorf("write the witness's token: %w", err)
+	return w.writeSecret(tokenFile, []byte(token.String()+"\n"))
+}
+
+// writeSecret is durable, so that a power cut does not bring back a token that was used.
+func (w *witnessServer) writeSecret(name string, data []byte) error {
+	var files durable.FileSystem
+	file, err := files.WriteAtomic(filepath.Join(w.config.StateDir, name), func(file *durable.File) error {
+		_, err := file.Write(data)
+		return errors.Join(err, file.Sync())
+	})
+	if err == nil {
+		err = errors.Join(file.Close(), files.SyncDir(w.config.StateDir))
 	}
-	if err := os.Rename(path+".new", path); err != nil {
+	if err != nil {
 		return fmt.Errorf("write the witness's token: %w", err)
 	}
 	return nil

@@ -81,8 +81,8 @@ type selfRecord struct {
 
 // clusterRecord is the stored record of an enrolled cluster.
 type clusterRecord struct {
-	Name   string `msgpack:"name"`
-	CACert []byte `msgpack:"ca_cert"`
+	Name            string `msgpack:"name"`
+	transport.Trust `msgpack:",inline"`
 }
 
 var (
@@ -104,7 +104,7 @@ type witnessServer struct {
 	gate   *lineage.Gate
 
 	enrolments chan struct{} // one element per enrolment in progress
-	enrolMu    sync.Mutex    // serializes enrolments, from checking the token to storing the cluster
+	enrolMu    sync.Mutex    // serializes the changes of clusters' records, from their authorization on
 
 	stopServing context.CancelFunc
 	storeErr    error // the first fatal error of the store
@@ -186,9 +186,10 @@ func (w *witnessServer) serve(ctx context.Context, listener net.Listener) error 
 	}
 	handlers := w.votes.Handlers()
 	handlers[lease.ConnectionPurpose], handlers[transport.PurposeEnrol] = w.votes.ServeSinglePair, w.serveEnrol
+	handlers[transport.PurposePins] = w.servePins
 	server := &transport.Server{
 		Self:       w.self.Name,
-		Authorizer: transport.WitnessAuthorizer{KeyPair: keyPair, LookupCA: w.lookupCA},
+		Authorizer: transport.WitnessAuthorizer{KeyPair: keyPair, LookupTrust: w.lookupTrust},
 		Gate:       w.gate,
 		Handlers:   handlers,
 		Options:    connOptions,
@@ -254,13 +255,4 @@ func newSelfRecord(name string) (selfRecord, error) {
 		return selfRecord{}, err
 	}
 	return selfRecord{ID: transport.WitnessID(transport.CertFingerprint(cert)), Name: name, Cert: cert, Key: key}, nil
-}
-
-// lookupCA returns the CA certificate of an enrolled cluster.
-func (w *witnessServer) lookupCA(id string) ([]byte, error) {
-	record, err := w.loadClusterRecord(id)
-	if errors.Is(err, store.ErrNotFound) {
-		return nil, fmt.Errorf("this witness does not serve cluster %s; enrol it with `vmctl witness add`", id)
-	}
-	return record.CACert, err
 }

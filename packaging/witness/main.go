@@ -45,6 +45,7 @@ func run(ctx context.Context, args []string) error {
 	flags.StringVar(&config.Listen, "listen", witness.DefaultListen, "listen for nodes on `ADDR:PORT`")
 	flags.StringVar(&config.Name, "name", hostname, "`NAME` of this witness")
 	output, showVersion := flags.String("output", "table", "`FORMAT` of the token: table or json"), flags.Bool("version", false, "print the version")
+	cluster := flags.String("cluster", "", "print the token that replaces the pinned keys of the cluster with this `NAME` or ID")
 	command := "vmctl"
 	for _ = flags.Parse(args); flags.NArg() > 0; _ = flags.Parse(flags.Args()[1:]) { // Parse exits after an error
 		command += " " + flags.Arg(0)
@@ -59,7 +60,7 @@ func run(ctx context.Context, args []string) error {
 			_, _ = daemon.SdNotify(false, daemon.SdNotifyReady)
 		})
 	case command == "vmctl witness token":
-		token, command, err := witness.Invitation(config.StateDir)
+		token, command, err := witness.Invitation(config.StateDir, *cluster)
 		if err != nil {
 			return err
 		}

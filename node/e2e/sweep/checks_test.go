@@ -68,7 +68,11 @@ func (s *site) observe(ctx context.Context) (v view, _ error) {
 		if err := cmp.Or(checkAgreement(status, statuses[0]), s.checkHealth(status, len(v.facts) > 0)); err != nil {
 			return v, err
 		}
+		if err := checkKeys(status.Cluster, statuses[0].Cluster); err != nil {
+			return v, err
+		}
 	}
+	v.facts[rotationsFact] = fmt.Sprint(statuses[0].Cluster.Keys.Rotation)
 	if jobs, err := s.clients[s.A].Jobs(ctx); err != nil || len(jobs) > 0 {
 		return v, cmp.Or(err, fmt.Errorf("jobs remain: %+v", jobs))
 	}

@@ -57,7 +57,10 @@ func parseCrash(name string) (c crash, _ error) {
 func (c crash) at(points []point) (crashes []crash) {
 	for _, p := range points {
 		for _, f := range faultsAt(p, source, c.operation.destination()) {
-			crashes = append(crashes, crash{c.hosts, c.operation, f, p})
+			kind, victims := f.parts()
+			if c.operation.readmit == nil || kind != staysDead && !slices.Contains(victims, string(rune('a'+c.hosts-1))) { // one host is dead already
+				crashes = append(crashes, crash{c.hosts, c.operation, f, p})
+			}
 		}
 	}
 	return crashes
@@ -103,7 +106,7 @@ func (s *site) stage(ctx context.Context, op operation) (_ *call, before, change
 	if err == nil && op.lead != nil {
 		err = op.lead(ctx, c)
 	}
-	changes = facts{}
+	c.before, changes = v.facts, facts{}
 	for key, value := range v.facts {
 		if property, found := strings.CutPrefix(key, sweptGuest+"/"); found && op.copies && !isPlacement(key) {
 			changes[c.unused+"/"+property] = value
@@ -159,7 +162,10 @@ func (s *site) run(ctx context.Context, c crash) ([]point, error) {
 	select {
 	case <-untilPoint.Done():
 	case <-r.done:
-		if err = r.err; err == nil && c.point != replied {
+		if err = r.err; c.operation.readmit != nil {
+			break
+		}
+		if err == nil && c.point != replied {
 			_, err = s.settle(untilPoint, expect)
 		}
 		if err == nil && c.point == tidied {
@@ -185,6 +191,11 @@ func (s *site) run(ctx context.Context, c crash) ([]point, error) {
 	}
 	if <-r.done; requestCtx.Err() != nil && r.err != nil {
 		return points, fmt.Errorf("the request does not return: %w", r.err)
+	}
+	if readmit := c.operation.readmit; readmit != nil {
+		if err := readmit(ctx, call, r.hasSucceeded()); err != nil {
+			return points, err
+		}
 	}
 	if err := s.check(ctx, expect); err != nil || isReached || c.point == "" {
 		return points, err

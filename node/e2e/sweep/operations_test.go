@@ -26,6 +26,8 @@ type operation struct {
 	lead    step   // precedes the request as well, but the site does not come to rest after it
 	request step
 	changes func(*call) facts
+	// readmit is set if the last node is off from the lead on. It follows the fault, and brings that node back.
+	readmit func(_ context.Context, _ *call, hasSucceeded bool) error
 }
 
 // content says what an operation promises about the data of the disk named data.
@@ -49,7 +51,8 @@ type call struct {
 	unused      string // an ID for a new guest, or a suffix for a new name
 	size        guestSize
 	growth      int64
-	captured    span // when prepare took a snapshot, export or backup
+	before      facts // in the sweep
+	captured    span  // when prepare took a snapshot, export or backup
 }
 
 const dataDiskSize = 1 << 20
@@ -87,6 +90,8 @@ var operations = []operation{
 		return createsCopy(yes)(c).with(facts{c.unused + "/owner": c.destination})
 	}},
 	{name: "import", copies: true, prepare: []step{export}, request: importGuest, changes: createsCopy("")},
+	{name: "rotate-keys", request: rotateKeys, changes: rotatesOnce},
+	{name: "revoke", lead: stealLastNode, request: revokeLastNode, readmit: readmitLastNode, changes: func(*call) facts { return nil }},
 	{name: "rename", request: renameGuest, changes: func(c *call) facts { return facts{c.id: c.id + "-" + c.unused} }},
 	{name: "protect", level: specs.ProtectNone, request: setLevel(specs.ProtectRestart), changes: sets("/level", specs.ProtectRestart)},
 	{name: "unprotect", request: setLevel(specs.ProtectNone), changes: sets("/level", specs.ProtectNone)},

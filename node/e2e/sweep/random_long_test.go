@@ -207,6 +207,8 @@ func (r *randomRun) request(ctx context.Context, op operation, c *call) {
 		changes = func(*call) facts {
 			return facts{c.id + "/run": anyValue, c.id + "/data": anyValue, c.id + "/disk0": anyValue, c.id + "/replica-on": anyValue}
 		}
+	case "rotate-keys": // the final check compares the nodes' keys
+		changes = nil
 	case "drain":
 		changes = nil
 		defer func() { _, _ = c.client.Maintenance(ctx, false) }() // if this fails, the final check ends the maintenance

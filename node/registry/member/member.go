@@ -1,10 +1,13 @@
 package member
 
 import (
+	"crypto/x509"
 	"encoding/json"
+	"encoding/pem"
 	"fmt"
 	"io"
 	"net/url"
+	"os"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.etcd.io/etcd/server/v3/embed"
@@ -27,6 +30,9 @@ func run(stdin io.Reader) error {
 	if err := json.NewDecoder(stdin).Decode(&c); err != nil {
 		return fmt.Errorf("read the configuration of etcd, which only the agent can start: %w", err)
 	}
+	if err := trustOnlyPinnedKeys(c); err != nil {
+		return fmt.Errorf("load the cluster's CA: %w", err)
+	}
 	config, err := etcdConfig(c)
 	if err != nil {
 		return err
@@ -40,6 +46,35 @@ func run(stdin io.Reader) error {
 	}()
 	go func() { done <- serve(config) }()
 	return <-done
+}
+
+// trustOnlyPinnedKeys makes the cluster's CA the only root of this process, and limits it to the members' keys. etcd has no hook for
+// the check of a certificate, but uses the process's roots for all its connections if it is given no CA file.
+func trustOnlyPinnedKeys(c registry.MemberConfig) error {
+	data, err := os.ReadFile(c.CAFile)
+	if err != nil {
+		return err
+	}
+	block, _ := pem.Decode(data)
+	if block == nil {
+		return fmt.Errorf("%s has no certificate", c.CAFile)
+	}
+	authority, err := x509.ParseCertificate(block.Bytes)
+	if err != nil {
+		return err
+	}
+	roots := x509.NewCertPool()
+	// Go accepts a root's own certificate without asking its constraint. No certificate on the wire has these bytes.
+	authority.Raw = []byte("the cluster's CA")
+	roots.AddCertWithConstraint(authority, c.CheckPinned)
+	if err := os.Setenv("GODEBUG", "x509usefallbackroots=1"); err != nil {
+		return err
+	}
+	x509.SetFallbackRoots(roots)
+	if inUse, err := x509.SystemCertPool(); err != nil || !inUse.Equal(roots) {
+		return fmt.Errorf("it has not replaced the system's roots (%v)", err)
+	}
+	return nil
 }
 
 func serve(config *embed.Config) error {
@@ -73,7 +108,7 @@ func etcdConfig(c registry.MemberConfig) (*embed.Config, error) {
 	}
 	// The cluster's certificates name no addresses, which may change.
 	config.PeerTLSInfo = transport.TLSInfo{
-		TrustedCAFile: c.CAFile, CertFile: c.CertFile, KeyFile: c.KeyFile, ClientCertAuth: true, ServerName: registry.ServerName, SkipClientSANVerify: true,
+		CertFile: c.CertFile, KeyFile: c.KeyFile, ClientCertAuth: true, ServerName: registry.ServerName, SkipClientSANVerify: true,
 	}
 	config.ClientTLSInfo, config.TlsMinVersion = config.PeerTLSInfo, "TLS1.3"
 	config.EnableGRPCGateway, config.LogLevel = false, "error"

@@ -136,7 +136,7 @@ func (n *node) bootstrap(generation uint64, others ...*node) {
 func (n *node) etcd() *clientv3.Client {
 	n.t.Helper()
 	client, err := clientv3.New(clientv3.Config{
-		Endpoints: []string{"https://" + n.host + ":17444"}, TLS: n.id.ServiceClientConfig("Etcd.vmctl"), Logger: zap.NewNop(),
+		Endpoints: []string{"https://" + n.host + ":17444"}, TLS: transport.ServiceClientConfig("Etcd.vmctl", n.Cluster.Identity), Logger: zap.NewNop(),
 	})
 	must(n.t, err)
 	n.t.Cleanup(func() { client.Close() })

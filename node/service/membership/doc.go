@@ -1,5 +1,5 @@
 // Package membership creates, joins, grows, shrinks and leaves the cluster, and configures its tiebreaker: a witness,
-// fencing, a preferred node, or the third votes of a grown cluster.
+// fencing, a preferred node, or the third votes of a grown cluster. It also revokes and rotates the nodes' keys.
 //
 // Invariants:
 //   - A node stores a change of the membership before it passes the change to its lease core.

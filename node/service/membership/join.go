@@ -94,7 +94,15 @@ func (s *Service) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	s.Journal.Record(events.Info, "cluster-joined", "", "joined the cluster through "+addr)
 	s.Peers.TriggerSync()
 	s.awaitPeer(ctx, mode)
-	return s.reporter.Cluster(ctx)
+	hasReplaced := !s.Peers.Members.IsGrown() && s.Peers.Members.Keyring().Pins[s.Node].Barred > 0
+	if hasReplaced {
+		s.awaitKeys(ctx, "")
+	}
+	view, err := s.reporter.Cluster(ctx)
+	if hasReplaced {
+		view.Exposed = s.exposures(s.Node)
+	}
+	return view, err
 }
 
 // enter makes this node a member and replaces its users, tokens and services with the cluster's.

@@ -162,6 +162,7 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 	attempt := "remove node " + node
 	_, isMember := s.Peers.Members.Member(node)
 	isUp := slices.Contains(s.Peers.SyncAll(ctx), node) || s.Peers.Members.IsGrown() && s.Peers.IsReachable(node)
+	isUp = isUp && !s.Peers.Members.Keyring().Pins[node].IsRevoked()
 	var owned, replicated []string
 	lastCopy := ""  // a guest whose only reachable copy is on that node
 	dependent := "" // a guest whose only lease may come from that node's third vote
@@ -208,6 +209,7 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 	if !s.Peers.Members.IsGrown() {
 		return s.removePeer(ctx, node, owned)
 	}
+	exposed := s.exposures(node)
 	var warnings []string
 	var err error
 	if isUp && len(s.Peers.Names()) > 1 {
@@ -227,8 +229,14 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 		return api.Cluster{}, err
 	}
 	s.Journal.Record(events.Warning, "node-removed", "", "node "+node+" was removed from the cluster")
+	if !isUp { // a host that answers is revoked once it has left etcd
+		if err := s.Peers.Members.Revoke(node); err != nil {
+			return api.Cluster{}, service.Prefixed("node "+node+" is removed, but not revoked yet", err)
+		}
+	}
+	s.awaitKeys(ctx, node)
 	view, err := s.afterChange(ctx)
-	view.Warnings = append(view.Warnings, warnings...)
+	view.Warnings, view.Exposed = append(view.Warnings, warnings...), exposed
 	if len(owned) > 0 {
 		view.Warnings = append(view.Warnings, fmt.Sprintf(
 			"node %s owned %s: use `vmctl ha promote` on the node of a guest's replica, or `vmctl vm rm --force` if it has none",

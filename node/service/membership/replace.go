@@ -25,7 +25,9 @@ func (s *Service) removePeer(ctx context.Context, node string, owned []string) (
 	}
 	s.invalidateStoppedReplicas()
 	s.Journal.Record(events.Warning, "node-removed", "", "the host of node "+node+" was removed from the cluster")
+	s.awaitKeys(ctx, node)
 	view, err := s.reporter.Cluster(ctx)
+	view.Exposed = s.exposures(node)
 	view.Warnings = append(view.Warnings, fmt.Sprintf("node %s is listed as unreachable until a new host joins under that name", node))
 	if len(owned) > 0 {
 		view.Warnings = append(view.Warnings, fmt.Sprintf("node %s owned %s: use `vmctl ha promote` before the new host joins", node, strings.Join(owned, ", ")))

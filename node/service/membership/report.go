@@ -34,7 +34,8 @@ type Reporter struct {
 	labels       map[string]string // of this node
 	describeSelf func(*api.Member) // adds this node's versions and console
 
-	cpuLoad cpuLoadMeter
+	cpuLoad       cpuLoadMeter
+	witnessErrors sync.Map // by ID; see witnessError
 }
 
 // NewReporter returns a Reporter.
@@ -71,7 +72,7 @@ func (r *Reporter) Cluster(ctx context.Context) (api.Cluster, error) {
 	if err != nil {
 		return api.Cluster{}, err
 	}
-	out := api.Cluster{Name: id.ClusterName, ID: id.Cluster, Mode: string(core.Cluster.Mode), Self: r.Node}
+	out := api.Cluster{Name: id.ClusterName, ID: id.Cluster, Mode: string(core.Cluster.Mode), Self: r.Node, Keys: r.keys(ctx)}
 	capacity := r.capacity.Input()
 	for _, m := range record.Members {
 		member := api.Member{Name: m.Name, Addr: m.Addr, Reachable: true, Labels: r.labels}
@@ -92,6 +93,11 @@ func (r *Reporter) Cluster(ctx context.Context) (api.Cluster, error) {
 			if r.describeSelf(&member); r.Peers.IsExpelled(r.Node) || r.Peers.Members.WasRefusedAsExpelled() {
 				member.State = api.MemberRemoved
 			}
+		}
+		if pin := record.Keys.Pins[m.Name]; pin.IsRevoked() {
+			member.Revoked, member.Console = true, nil // a remote must not send its token there
+		} else if pin.Key != "" {
+			member.Key = fingerprint([]byte(pin.Key))
 		}
 		has := capacity.Host(m.Name).Capacity
 		need, fits := capacity.GuestsFitIfPeerFails(m.Name)

@@ -118,7 +118,7 @@ func (s *Service) describeRefusals(own lineage.Standing) string {
 	case own == lineage.Copied:
 		return "this host is a clone of node " + s.Node + ", or was restored from an older copy of its state directory" + wayBack
 	case own == lineage.Replaced:
-		return "this host was removed or replaced as node " + s.Node + wayBack
+		return "this host was removed or replaced as node " + s.Node + ", or revoked" + wayBack
 	case own == lineage.Moved && s.Peers.Presence.Uptime() > confirmationGrace:
 		return "this node's state directory was copied or is in another machine, so it may be a clone. " +
 			"The node does not vote and runs no guest until all other nodes and the witness have confirmed that no later copy has run"

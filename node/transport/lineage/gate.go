@@ -12,6 +12,7 @@ import (
 
 	"vmctl/ha/wire"
 	"vmctl/node/transport"
+	"vmctl/node/transport/keyring"
 	"vmctl/store"
 )
 
@@ -215,6 +216,21 @@ func (g *Gate) Require(cluster, name string, installation uint64) {
 	if installation > g.clusters[cluster][name].Installation {
 		g.note(cluster, name, sighting{Installation: installation})
 	}
+}
+
+// ForgetOtherHosts durably forgets the hosts of a cluster that the pins do not name. All its nodes must connect anew.
+func (g *Gate) ForgetOtherHosts(cluster string, pins keyring.Pins) error {
+	g.mu.Lock()
+	for name, known := range g.clusters[cluster] {
+		if pin, isPinned := pins[name]; !isPinned || pin.Installation != known.Installation {
+			delete(g.clusters[cluster], name)
+			g.dirty[cluster] = true
+		}
+		g.dismiss([2]string{cluster, name})
+	}
+	g.mu.Unlock()
+	_, err := g.flush(false)
+	return err
 }
 
 // HasShownLineage reports whether the present host of a name has ever run a later release than 0.3.0.

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/ha/wire"
+	"vmctl/node/transport"
 	"vmctl/store/mounts"
 )
 
@@ -21,9 +22,9 @@ const (
 	// Moved is a directory in a new place. It may be the only one, which the other nodes can confirm.
 	Moved Standing = "moved"
 	// Copied is a clone, or was restored from an older copy.
-	Copied Standing = "copied"
-	// Replaced is the directory of a host whose name another one has taken.
-	Replaced Standing = "replaced"
+	Copied Standing = transport.CodeCopied
+	// Replaced is the directory of a host that was revoked or removed, or whose name another one has taken.
+	Replaced Standing = transport.CodeReplaced
 )
 
 // IsFinal reports whether only leaving the cluster ends the standing.
