@@ -165,7 +165,7 @@ newer-qemu: deps
 	packaging/newerqemu/unpack.sh $(NEWER)
 
 .PHONY: unit-long
-unit-long: PACKAGES += btrfs-progs lintian gnupg apt-utils createrepo-c dnf
+unit-long: PACKAGES += btrfs-progs lintian gnupg apt-utils createrepo-c dnf glewlwyd sqlite3
 unit-long: deps s3 newer-qemu
 	$(RACETEST) -tags long -p 2 $(call tagged,$(call without,./...,$(PURE) $(E2E)))
 
@@ -247,7 +247,7 @@ test-ansible: guest
 # The web console in Debian's Chromium; screenshots of its pages are written to dist/console.
 AXE := $(CURDIR)/.cache/axe-core-4.14.1
 .PHONY: test-console
-test-console: PACKAGES += chromium fonts-inter fonts-dejavu-core $(if $(shell command -v npm),,npm)
+test-console: PACKAGES += glewlwyd sqlite3 chromium fonts-inter fonts-dejavu-core $(if $(shell command -v npm),,npm)
 test-console: guest
 	@test -f $(AXE)/axe.min.js || { mkdir -p $(AXE) && cd $(AXE) && tar -xzf "$$(npm pack --silent axe-core@4.14.1)" --strip-components 1; }
 	$(GOTEST) -tags long -v ./node/e2e/console -console.axe $(AXE)/axe.min.js | grep -v '^=== '

@@ -250,13 +250,13 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 	p.uplinks = uplinks.New(n.base, p.uplinkMonitor)
 	n.trail = &audit.Trail{Journal: n.base.Journal, LookupGuestSpec: n.base.Guests.LookupSpec}
 	console := n.newWebConsole()
-	console.BackupLocations = p.catalog.Locations
+	console.BackupLocations, console.Cluster = p.catalog.Locations, consoleCluster{n.config.Name, n.base.Peers}
 	p.self = status.NewHost(n.base, n.config.Version, n.listener, console, n.notifier, p.watchdog, n.hardware, p.storage, p.uplinks)
 
 	b := &n.backend
 	b.Node, b.Log, b.Adopted, b.Jobs = n.config.Name, n.log, n.adopted, new(api.JobList)
 	b.HostDevices, b.Pools, b.KeptExporter, b.Verifier = n.devices, p.storage, n.diverged, verifier
-	b.Images, b.Uploader, b.Gatekeeper = p.images, p.images, console
+	b.Images, b.Uploader, b.Gatekeeper, b.SSO = p.images, p.images, console, console
 	router := peerapi.NewRouter(n.config.Name, n.base.Guests, n.base.Peers)
 	b.Router, b.Peers = router, router
 	n.handlers[peerapi.ConnPurpose] = func(ctx context.Context, conn *wire.Conn, hello wire.Hello) {

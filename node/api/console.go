@@ -51,6 +51,24 @@ type Account struct {
 	Expires *Time       `json:"expires,omitempty"`
 	// Secret holds the user's password in a request, and the new token in a response.
 	Secret string `json:"secret,omitempty"`
+	// TOTP is set in a response if the user has a second factor.
+	TOTP bool `json:"totp,omitempty"`
+	// ChangeTOTP changes the second factor, which otherwise stays. With it, an existing user needs no new password.
+	ChangeTOTP *TOTPChange `json:"change_totp,omitempty"`
+	// Recovery is set only in the response to a new second factor.
+	Recovery *RecoveryCodes `json:"recovery,omitempty"`
+}
+
+// TOTPChange gives a user a second factor (RFC 6238, with SHA-1, six digits and 30 s), or removes it.
+type TOTPChange struct {
+	Secret string `json:"secret,omitempty"`            // the seed in base32, which the client chooses; it is never returned
+	Code   string `json:"one_time_password,omitempty"` // the seed's current code
+	Remove bool   `json:"remove,omitempty"`
+}
+
+// RecoveryCodes each replace a second factor for one login, whatever the host's clock shows.
+type RecoveryCodes struct {
+	Codes []string `json:"codes"`
 }
 
 // AccessManager controls network access: the web console's listener and the accounts.

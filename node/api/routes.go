@@ -172,6 +172,10 @@ func Routes() []Route {
 		{placementPattern, Administer, "choose the node for a new guest", "", parsing[specs.Spec](returnsJSON((*Backend).placeGuest))},
 	}), optional(func(b *Backend) bool { return b.Cloner != nil }, []Route{
 		{"POST /v1/vms/{vm}/clone", Administer, "clone a guest", "", onOwner(reportsProgress((*Backend).cloneVM))},
+	}), optional(func(b *Backend) bool { return b.SSO != nil }, []Route{
+		{"GET /v1/console/sso", Administer, "show the settings of single sign-on", "", returnsJSON((*Backend).showSSO)},
+		{"PUT /v1/console/sso", Administer, "set up single sign-on", "", exchangesJSON((*Backend).setSSO)},
+		{"DELETE /v1/console/sso", Administer, "turn single sign-on off", "", returnsJSON((*Backend).disableSSO)},
 	}), optional(func(b *Backend) bool { return b.Logins != nil }, []Route{
 		{"GET /v1/vms/{vm}/login", Operate, "probe whether a guest accepts a login", "", onOwner(returnsJSON((*Backend).showLoginStatus))},
 	}), optional(func(b *Backend) bool { return b.Jobs != nil }, []Route{

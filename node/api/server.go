@@ -67,6 +67,7 @@ type Backend struct {
 	Cloner      GuestCloner
 	Support     SupportReporter
 	Logins      LoginProber
+	SSO         SSOManager
 	Jobs        *JobList
 	StoredJobs  StoredJobManager
 	Launcher    GuestLauncher

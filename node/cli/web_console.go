@@ -40,8 +40,14 @@ func webConsoleCommand() *cli.Command {
 		},
 		&cli.Command{
 			Name: "user", Usage: "create or update a user; prompts for the password or reads it from standard input", ArgsUsage: "NAME",
-			Flags: accountFlags(), Action: webConsoleAction(accountSet, "NAME"),
+			Description: "With --totp, an existing user keeps the password. The command shows a key for an authenticator\n" +
+				"app, and changes nothing until you have entered the app's code.",
+			Flags: append(accountFlags(), &cli.BoolFlag{
+				Name: "totp", Usage: "add or replace the user's second factor; --totp=false removes it", DisableDefaultText: true,
+			}),
+			Action: webConsoleAction(accountSet, "NAME"),
 		},
+		ssoCommand(),
 		&cli.Command{Name: "ls", Usage: "list users and tokens", Action: webConsoleAction(accountList)},
 		&cli.Command{Name: "rm", Usage: "remove a user or a token", ArgsUsage: "NAME", Action: webConsoleAction(accountRemove, "NAME")},
 		&cli.Command{Name: "openapi", Usage: "print the OpenAPI specification", Action: webConsoleAction(printOpenAPI)},
@@ -87,15 +93,20 @@ func webConsoleDisable(c *cli.Context, gate api.AccessClient) error {
 // existing user keeps their role.
 func parseRole(c *cli.Context) (api.AccountRole, error) {
 	given := c.String("role")
-	if given == "" {
-		return "", nil
+	if given != "" && roleNamed(given) == "" {
+		return "", usageErrorf(c, "--role %q: use viewer, operator or admin", given)
 	}
+	return roleNamed(given), nil
+}
+
+// roleNamed returns "" for an unknown name.
+func roleNamed(name string) api.AccountRole {
 	for _, role := range []api.AccountRole{api.Look, api.Operate, api.Administer} {
-		if given == web.RoleDisplayName(role) || given == string(role) {
-			return role, nil
+		if name == web.RoleDisplayName(role) || name == string(role) {
+			return role
 		}
 	}
-	return "", usageErrorf(c, "--role %q: use viewer, operator or admin", given)
+	return ""
 }
 
 func accountSet(c *cli.Context, gate api.AccessClient) (err error) {
@@ -109,6 +120,9 @@ func accountSet(c *cli.Context, gate api.AccessClient) (err error) {
 			return usageErrorf(c, "--expire %s: use a time such as 12h or 90d", c.String("expire"))
 		}
 		a.Expires = &api.Time{Time: time.Now().Add(lifetime)}
+	}
+	if c.IsSet("totp") {
+		return accountSetTOTP(c, gate, a)
 	}
 	if a.User {
 		if a.Secret, err = readAccountPassword(c); err != nil {
@@ -143,7 +157,7 @@ func accountList(c *cli.Context, gate api.AccessClient) error {
 			if a.Expires != nil {
 				expires = a.Expires.Local().Format(time.DateTime)
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", a.Name, ifElse(a.User, "user", "token"), web.RoleDisplayName(a.Role), expires)
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", a.Name, ifElse(a.User, "user", "token")+ifElse(a.TOTP, "+totp", ""), web.RoleDisplayName(a.Role), expires)
 		}
 	})
 }

@@ -129,14 +129,15 @@ func stampFor(heads, copyHeads []Change, copyChanged time.Time) int64 {
 	return copyChanged.UnixNano() + 1
 }
 
-// precedence orders concurrent changes so that the safer one is in force: a revoked account stays revoked, and
+// precedence orders concurrent changes so that the safer one is in force: revoked access stays revoked, and
 // anything else stays rather than goes.
 func precedence(key string) func(a, b Change) int {
+	grantsAccess := strings.HasPrefix(key, KindAccount+"/") || strings.HasPrefix(key, KindSSO+"/")
 	rank := func(c Change) int {
 		switch {
 		case c.Yields:
 			return 2
-		case (len(c.Value) == 0) != strings.HasPrefix(key, KindAccount+"/"):
+		case (len(c.Value) == 0) != grantsAccess:
 			return 1
 		}
 		return 0

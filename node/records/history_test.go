@@ -67,6 +67,7 @@ func TestClocksDoNotChooseTheVersionInForce(t *testing.T) {
 		{"device/x", "one", "two", "one"},
 		{"place/nas", "", "two", "two"},
 		{"account/eve", "one", "", ""},
+		{"sso/provider", "one", "", ""},
 	} {
 		for _, skew := range []time.Duration{-10 * year, 10 * year} {
 			a, b := Setting{}.Next(by("a"), []byte(tc.onA), noon), Setting{}.Next(by("b"), []byte(tc.onB), noon.Add(skew))

@@ -18,6 +18,7 @@ import (
 // settings have a History. The other shared records are results, which the next run writes anew.
 const (
 	KindAccount      = "account"
+	KindSSO          = "sso"
 	KindDevice       = "device"
 	KindService      = "service"
 	KindBalance      = "balance"
@@ -29,7 +30,7 @@ const (
 // IsUserSetting reports whether a key is that of a setting that users change.
 func IsUserSetting(key string) bool {
 	kind, _, _ := strings.Cut(key, "/")
-	return slices.Contains([]string{KindAccount, KindDevice, KindService, KindBalance, KindCluster, KindBackupTarget, KindBackupPlan}, kind)
+	return slices.Contains([]string{KindAccount, KindSSO, KindDevice, KindService, KindBalance, KindCluster, KindBackupTarget, KindBackupPlan}, kind)
 }
 
 // IsBackupSetting reports whether a key is that of a backup target or plan.

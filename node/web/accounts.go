@@ -9,6 +9,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -37,7 +38,16 @@ type account struct {
 	Salt    string // empty for a token
 	Hash    string
 	Expires time.Time // zero if the account never expires
+
+	TOTPSeed       string   `msgpack:",omitempty"` // empty without a second factor
+	TOTPFirstStep  int64    `msgpack:",omitempty"` // time step of the code that confirmed the seed, which is thereby spent
+	RecoveryHashes []string `msgpack:",omitempty"`
 }
+
+func (a account) passwordHash() string { return strings.TrimPrefix(a.Hash, secondFactorMark) }
+
+// basis changes with everything that must end the user's sessions. The recovery codes are new with each second factor.
+func (a account) basis() string { return a.Hash + string(a.Role) + strings.Join(a.RecoveryHashes, "") }
 
 func (a account) isValid() bool {
 	return a.Hash != "" && (a.Expires.IsZero() || time.Now().Before(a.Expires))
@@ -48,14 +58,19 @@ type Authenticator struct {
 	// PBKDF2Iterations is the PBKDF2 iteration count. Only tests may lower it, because stored hashes depend
 	// on it.
 	PBKDF2Iterations int
+	// Cluster may be replaced before the first call.
+	Cluster Cluster
 
 	accounts records.UserSettings[account]
+	sso      records.UserSettings[ssoSettings]
+	spent    spentCodes
 	record   func(kind, text string)
 	hashing  chan struct{} // semaphore that allows one password hash at a time, so that logins cannot take the CPUs from the guests
 
 	mu       sync.Mutex
 	sessions map[string]session // by hash of the secret
 	attempts loginAttempts
+	guesses  map[string]codeGuesses // by user
 }
 
 // NewAuthenticator returns an Authenticator that stores its accounts in db, through writer. It calls
@@ -63,7 +78,10 @@ type Authenticator struct {
 func NewAuthenticator(db *store.DB, writer records.SettingWriter, recordEvent func(kind, text string)) *Authenticator {
 	return &Authenticator{
 		accounts: records.NewUserSettings[account](db, records.KindAccount, writer),
-		record:   recordEvent, PBKDF2Iterations: 600_000, hashing: make(chan struct{}, 1), sessions: map[string]session{}, attempts: loginAttempts{},
+		sso:      records.NewUserSettings[ssoSettings](db, records.KindSSO, writer),
+		spent:    spentCodes{stored: records.NewSharedSettings[spentRecord](db, "spent-codes", func() {}), unsaved: map[string]spentRecord{}},
+		Cluster:  standalone{}, guesses: map[string]codeGuesses{},
+		record: recordEvent, PBKDF2Iterations: 600_000, hashing: make(chan struct{}, 1), sessions: map[string]session{}, attempts: loginAttempts{},
 	}
 }
 
@@ -82,7 +100,7 @@ func (k *Authenticator) Accounts() ([]api.Account, error) {
 	all, err := k.accounts.All()
 	list := []api.Account{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		item := api.Account{Name: name, Role: all[name].Role, User: all[name].Salt != ""}
+		item := api.Account{Name: name, Role: all[name].Role, User: all[name].Salt != "", TOTP: all[name].TOTPSeed != ""}
 		if expires := all[name].Expires; !expires.IsZero() {
 			item.Expires = &api.Time{Time: expires}
 		}
@@ -97,13 +115,18 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	all, err := k.accounts.All()
 	previous, exists := all[a.Name]
 	a.Role = cmp.Or(a.Role, previous.Role, api.Look)
+	keepsPassword := exists && a.ChangeTOTP != nil && a.Secret == ""
 	switch length := utf8.RuneCountInString(a.Secret); {
 	case err != nil:
 	case len(a.Name) > 64 || !accountNamePattern.MatchString(a.Name):
 		err = api.Errorf(api.Usage, "name %.70q: use 1 to 64 of a-z, 0-9 and ._@-", a.Name)
 	case !a.Role.May(api.Look):
 		err = api.Errorf(api.Usage, "role %.70q: use look, operate or administer", a.Role)
-	case a.User && (length < minPasswordLength || length > maxPasswordLength):
+	case !a.User && a.ChangeTOTP != nil:
+		err = api.Errorf(api.Usage, "the token %s cannot have a second factor", a.Name)
+	case a.TOTP && a.ChangeTOTP == nil && previous.TOTPSeed == "":
+		err = api.Errorf(api.Usage, "add a second factor to %s: give its secret and a code in change_totp", a.Name)
+	case a.User && !keepsPassword && (length < minPasswordLength || length > maxPasswordLength):
 		err = api.Errorf(api.Usage, "the password of %s: use %d to %d characters", a.Name, minPasswordLength, maxPasswordLength)
 	case exists && (!a.User || previous.Salt == ""):
 		err = api.Errorf(api.Conflict, "a user or token named %s already exists", a.Name).
@@ -114,17 +137,33 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	if err != nil {
 		return api.Account{}, err
 	}
-	stored := account{Role: a.Role, Expires: previous.Expires}
+	stored := previous
+	stored.Role, a.Recovery = a.Role, nil
 	if a.Expires != nil {
 		stored.Expires = a.Expires.Time
 	}
-	if a.User {
+	if a.ChangeTOTP != nil {
+		if a.Recovery, err = k.changeSecondFactor(&stored, a.Name, *a.ChangeTOTP); err != nil {
+			return api.Account{}, err
+		}
+	}
+	switch {
+	case keepsPassword:
+		stored.Hash = previous.passwordHash()
+	case a.User:
 		stored.Salt = rand.Text()
 		stored.Hash, err = k.hashPassword(a.Secret, stored.Salt)
 		a.Secret = ""
-	} else {
+	default:
 		a.Secret = tokenPrefix + rand.Text()
 		stored.Hash = hashSecret(a.Secret)
+	}
+	summary := a.Name + " has the role " + RoleDisplayName(a.Role)
+	if a.TOTP, a.ChangeTOTP = stored.TOTPSeed != "", nil; a.TOTP {
+		stored.Hash = secondFactorMark + stored.Hash
+		summary += " and a second factor"
+	} else if previous.TOTPSeed != "" {
+		summary += ", and no longer a second factor"
 	}
 	if err == nil {
 		err = k.accounts.Replace(a.Name, previous, &stored)
@@ -132,7 +171,7 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	if err != nil {
 		return api.Account{}, err
 	}
-	k.record("account-changed", a.Name+" has the role "+RoleDisplayName(a.Role))
+	k.record("account-changed", summary)
 	return a, nil
 }
 

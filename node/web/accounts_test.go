@@ -32,7 +32,7 @@ func TestAuthentication(t *testing.T) {
 		}
 		logIn := func(name, secret string, want error) string {
 			t.Helper()
-			session, err := k.LogIn(t.Context(), from, name, secret)
+			session, err := k.LogIn(t.Context(), from, name, secret, "")
 			if !errors.Is(err, want) {
 				t.Errorf("%q: %v, not %v", name, err, want)
 			}

@@ -11,7 +11,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/netip"
 	"path"
 	"slices"
 	"strings"
@@ -29,6 +28,7 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 // Error codes that only the HTTPS API returns, not the agent's socket.
 const (
 	codeUnauthorized api.Code = "unauthorized"
+	codeCodeRequired api.Code = "code-required"
 	codeForbidden             = api.Forbidden
 )
 
@@ -55,6 +55,10 @@ func (s *Server) handler() http.Handler {
 		http.SetCookie(w, sessionCookie(r, "", -1))
 		writeJSON(w, http.StatusOK, nil)
 	})
+	mux.HandleFunc("GET /session/methods", s.showLoginMethods)
+	mux.HandleFunc("POST "+ssoPrefix+"begin", s.beginSSO)
+	mux.HandleFunc("POST "+ssoPrefix+"poll", s.pollDeviceLogin)
+	mux.HandleFunc("GET "+SSOCallbackPath, s.finishCodeLogin)
 	mux.Handle("GET /lines/{vm}/serial", s.requireRole(api.Operate, s.serveGuestConsole))
 	mux.Handle("GET /lines/{vm}/screen", s.requireRole(api.Operate, s.serveGuestConsole))
 	for _, route := range api.Routes() {
@@ -112,15 +116,16 @@ func secretOf(r *http.Request) string {
 }
 
 func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
-	var in struct{ Name, Secret string }
+	var in struct{ Name, Secret, Code string }
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 4096)).Decode(&in); err != nil {
 		writeError(w, http.StatusBadRequest, api.Errorf(api.Usage, "read the request: %v", err))
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), anonymousTimeout/2)
 	defer cancel()
-	from, _ := netip.ParseAddrPort(r.RemoteAddr)
-	switch secret, err := s.LogIn(ctx, from.Addr(), in.Name, in.Secret); {
+	switch secret, err := s.LogIn(ctx, clientAddrOf(r), in.Name, in.Secret, in.Code); {
+	case errors.Is(err, ErrCodeRequired):
+		writeError(w, http.StatusUnauthorized, api.Errorf(codeCodeRequired, "%v", err))
 	case errors.Is(err, ErrTooManyAttempts):
 		s.loginFailed(r, in.Name, err)
 		w.Header().Set("Retry-After", fmt.Sprint(LockoutPeriod.Seconds()))

@@ -3,6 +3,7 @@ package web
 import (
 	"net"
 	"net/http"
+	"strings"
 	"time"
 
 	"vmctl/node/api"
@@ -35,17 +36,20 @@ func roleLanes() api.RequestQueues {
 
 // anonymousLanes returns the admission queues for unauthenticated clients, which are identified by
 // address.
-func anonymousLanes() (requests, logins *throttle.RequestQueue) {
+func anonymousLanes() (requests, logins, signOns *throttle.RequestQueue) {
 	limits := throttle.RequestQueueLimits{
 		Active: throttle.ConcurrencyLimit{PerClient: 16, Total: 64}, Queued: throttle.ConcurrencyLimit{PerClient: 128, Total: 512}, Timeout: queueTimeout,
 		Workers: 1, IdleFactor: 3, MaxWorkerTime: time.Second, MaxBodyBytes: api.MaxOtherBody, Bandwidth: 8 << 20,
 		WriteTimeout: 10 * time.Second, Anonymous: true,
 	}
 	requests = throttle.NewRequestQueue(limits)
+	// Single sign-on gets its own queue, so that a provider that hangs delays neither the pages nor local users.
+	limits.Active.PerClient, limits.MaxWorkerTime = 4, 50*time.Millisecond
+	signOns = throttle.NewRequestQueue(limits)
 	// Logins get their own queue with a longer time limit, because hashing a password takes much
 	// more CPU time than other requests.
 	limits.Active.PerClient, limits.IdleFactor, limits.MaxWorkerTime, limits.Timeout = 2, 1, 5*time.Second, 20*time.Second
-	return requests, throttle.NewRequestQueue(limits)
+	return requests, throttle.NewRequestQueue(limits), signOns
 }
 
 // limit applies the console's limits to its server, and returns the listener to serve.
@@ -54,11 +58,13 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 	admin := roleLanes()
 	admin.Uploads = api.NewUploadQueue()
 	roles := map[api.AccountRole]api.RequestQueues{api.Look: roleLanes(), api.Operate: roleLanes(), api.Administer: admin}
-	anonymous, logins := anonymousLanes()
+	anonymous, logins, signOns := anonymousLanes()
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		lane, client, user := anonymous, throttle.RateLimitKeyOfRequest(r.Context()), ""
 		if r.Method == http.MethodPost && r.URL.Path == "/session" {
 			lane = logins
+		} else if strings.HasPrefix(r.URL.Path, ssoPrefix) {
+			lane = signOns
 		} else if who, ok := s.Authenticate(secretOf(r)); ok && who.Role.May(api.Look) {
 			lane, client, user = roles[who.Role].For(r), who.Name, who.Name
 		}

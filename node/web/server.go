@@ -43,6 +43,9 @@ type Server struct {
 	served api.ConsoleOptions
 	stop   func() // nil while not serving
 	status atomic.Pointer[api.ConsoleStatus]
+
+	pending  pendingLogins
+	provider atomic.Pointer[discoveredProvider]
 }
 
 // Run serves the console whenever it is enabled, until ctx is done. If the address cannot be bound,

@@ -40,10 +40,19 @@ type Principal struct {
 // even when the disk is full.
 type session struct {
 	Principal
-	passwordHash string // the user's password hash at login, so that a new password ends the session; empty if a login link was used
-	expires      time.Time
-	link         bool // this is an unused login link, which allows one login and no API call
+	kind    sessionKind
+	basis   string // the account's basis or the revision of single sign-on at the login; a change ends the session
+	expires time.Time
 }
+
+type sessionKind int
+
+const (
+	unusedLink sessionKind = iota + 1 // allows one login and no API call
+	linkSession
+	passwordSession
+	ssoSession
+)
 
 func (k *Authenticator) startSession(s session, lifetime time.Duration) string {
 	k.mu.Lock()
@@ -52,7 +61,7 @@ func (k *Authenticator) startSession(s session, lifetime time.Duration) string {
 	// At the limit, evict this user's oldest session, never another user's.
 	count, oldest := 0, ""
 	for sum, other := range k.sessions {
-		if other.Name == s.Name && other.passwordHash == s.passwordHash {
+		if other.Name == s.Name && other.basis == s.basis {
 			if count++; count == 1 || other.expires.Before(k.sessions[oldest].expires) {
 				oldest = sum
 			}
@@ -69,7 +78,7 @@ func (k *Authenticator) startSession(s session, lifetime time.Duration) string {
 
 // NewLoginLinkSecret returns the secret of a one-time login link for an administrator.
 func (k *Authenticator) NewLoginLinkSecret() string {
-	return k.startSession(session{Principal: Principal{"root", api.Administer}, link: true}, LoginLinkLifetime)
+	return k.startSession(session{Principal: Principal{"root", api.Administer}, kind: unusedLink}, LoginLinkLifetime)
 }
 
 // EndSession invalidates the session with the given secret.
@@ -99,16 +108,23 @@ func (k *Authenticator) Authenticate(tokenOrSessionSecret string) (caller Princi
 			return Principal{name, a.Role}, true
 		}
 	}
-	a := all[s.Name]
-	return s.Principal, !s.link && time.Now().Before(s.expires) && (s.passwordHash == "" || a.Hash == s.passwordHash && a.isValid())
+	switch s.kind {
+	case linkSession:
+		valid = true
+	case passwordSession:
+		valid = all[s.Name].basis() == s.basis && all[s.Name].isValid()
+	case ssoSession:
+		valid = k.isCurrentSSO(s.basis)
+	}
+	return s.Principal, valid && time.Now().Before(s.expires)
 }
 
 // LogIn starts a session and returns the session's secret. The client presents either a user's name
-// and password, or the secret of a login link, which needs no name.
-func (k *Authenticator) LogIn(ctx context.Context, clientAddr netip.Addr, userName, passwordOrLinkSecret string) (sessionSecret string, _ error) {
+// and password, or the secret of a login link, which needs no name. A user with a second factor also needs a code.
+func (k *Authenticator) LogIn(ctx context.Context, clientAddr netip.Addr, userName, passwordOrLinkSecret, code string) (sessionSecret string, _ error) {
 	k.mu.Lock()
 	s := k.sessions[hashSecret(passwordOrLinkSecret)]
-	linked := s.link && time.Now().Before(s.expires)
+	linked := s.kind == unusedLink && time.Now().Before(s.expires)
 	tried := 0
 	// A login link cannot be guessed, so it is exempt from the lockout after failed logins. The
 	// host's root user, who can create links, can therefore always log in.
@@ -124,37 +140,43 @@ func (k *Authenticator) LogIn(ctx context.Context, clientAddr netip.Addr, userNa
 	if tried > maxLoginAttempts {
 		return "", ErrTooManyAttempts
 	}
-	if !linked {
-		var err error
-		if s, err = k.checkPassword(ctx, strings.ToLower(strings.TrimSpace(userName)), passwordOrLinkSecret); err != nil {
+	if s.kind = linkSession; !linked {
+		name := strings.ToLower(strings.TrimSpace(userName))
+		a, err := k.checkPassword(ctx, name, passwordOrLinkSecret)
+		if err == nil && a.TOTPSeed != "" {
+			err = k.checkCode(ctx, name, a, code)
+		}
+		if err == nil || errors.Is(err, ErrCodeRequired) {
+			k.mu.Lock()
+			k.attempts.count(clientAddr, -1)
+			k.mu.Unlock()
+		}
+		if err != nil {
 			return "", err
 		}
-		k.mu.Lock()
-		k.attempts.count(clientAddr, -1)
-		k.mu.Unlock()
+		s = session{Principal: Principal{name, a.Role}, kind: passwordSession, basis: a.basis()}
 	}
-	s.link = false
 	k.record("login", s.Name+" logged in from "+clientAddr.String())
 	return k.startSession(s, SessionLifetime), nil
 }
 
 // checkPassword verifies a user's password. It takes the same time for an unknown name.
-func (k *Authenticator) checkPassword(ctx context.Context, name, password string) (session, error) {
+func (k *Authenticator) checkPassword(ctx context.Context, name, password string) (account, error) {
 	all, err := k.accounts.All()
 	if err != nil {
-		return session{}, err
+		return account{}, err
 	}
 	select {
 	case k.hashing <- struct{}{}:
 		defer func() { <-k.hashing }()
 	case <-ctx.Done():
-		return session{}, ErrTooManyAttempts
+		return account{}, ErrTooManyAttempts
 	}
 	a := all[name]
-	if sum, err := k.hashPassword(password, a.Salt); err != nil || subtle.ConstantTimeCompare([]byte(sum), []byte(a.Hash)) != 1 || !a.isValid() {
-		return session{}, ErrBadCredentials
+	if sum, err := k.hashPassword(password, a.Salt); err != nil || subtle.ConstantTimeCompare([]byte(sum), []byte(a.passwordHash())) != 1 || !a.isValid() {
+		return account{}, ErrBadCredentials
 	}
-	return session{Principal: Principal{name, a.Role}, passwordHash: a.Hash}, nil
+	return a, nil
 }
 
 // loginAttempts counts failed and pending logins by source address.
@@ -165,10 +187,15 @@ type attemptCount struct {
 	since  time.Time
 }
 
-func (all loginAttempts) count(from netip.Addr, delta int) int {
-	maps.DeleteFunc(all, func(_ netip.Prefix, a attemptCount) bool { return time.Since(a.since) > LockoutPeriod })
+func sourceOf(from netip.Addr) netip.Prefix {
 	from = from.Unmap()
 	network, _ := from.Prefix(min(64, from.BitLen())) // an IPv6 client controls a whole /64
+	return network
+}
+
+func (all loginAttempts) count(from netip.Addr, delta int) int {
+	maps.DeleteFunc(all, func(_ netip.Prefix, a attemptCount) bool { return time.Since(a.since) > LockoutPeriod })
+	network := sourceOf(from)
 	a, known := all[network]
 	if !known && len(all) >= maxTrackedSources {
 		return maxTrackedSources

@@ -30,7 +30,13 @@ function Inside({ who, leave }) {
 }
 
 // arrive redeems the one-time link from `vmctl console enable`, or fetches the existing session.
+// A failed single sign-on returns with its error code in the address.
 function arrive() {
+  const code = location.hash.slice(1);
+  if (Object.hasOwn(t.ssoFailures, code)) {
+    history.replaceState(null, '', '#/');
+    return call('GET', '/session').then(who => who ?? Promise.reject({ code }));
+  }
   const secret = location.hash.match(/^#link=(\w+)$/)?.[1];
   if (!secret) return call('GET', '/session');
   history.replaceState(null, '', '#/');

@@ -7,6 +7,13 @@ export const t = {
   // All pages
   pages: 'Pages', pair: 'Pair', cluster: 'Cluster', timeline: 'Timeline', newGuest: 'New guest', access: 'Access',
   logIn: 'Log in', logOut: 'Log out', lightOrDark: 'Toggle dark mode', name: 'Name', password: 'Password',
+  oneTimeCode: 'Code', oneTimeCodeHint: 'From your authenticator app, or a recovery code.', useSSO: 'Use single sign-on',
+  confirmDeviceCode: 'Confirm this code at your identity provider. This page then continues.', openProvider: host => `Open ${host}`,
+  ssoFailures: {
+    'sso-expired': 'This login has expired or was already used. Try again.',
+    'sso-no-role': 'None of your groups has access to this console. Ask an administrator.',
+    'sso-failed': 'Single sign-on has failed. An administrator finds the reason in the events. Local users can still log in.',
+  },
   noPassword: 'No password? Run this on the host to get a one-time login link:',
   cancel: 'Cancel', close: 'Close', open: 'Open', save: 'Save', change: 'Edit', remove: 'Remove', copy: 'Copy', copied: 'Copied',
   jobs: 'Your jobs', done: 'Done.', cancelled: 'Cancelled. Steps that had already finished were not undone.',
@@ -261,6 +268,8 @@ export const t = {
   // Users and tokens
   users: 'Users', tokens: 'Tokens', newUser: 'New user', newToken: 'New token', changeNamed: name => `Edit ${name}`, tokenNamed: name => `Token ${name}`,
   noUsers: 'No users yet. A user logs in to any host with a password.', noTokens: 'No tokens yet. A token lets a program call the API.',
+  secondFactor: 'second factor', removeFactor: 'Remove second factor', removeFactorOf: name => `Remove the second factor of ${name}`,
+  removeFactorText: 'The password alone then logs this user in.',
   accountExists: name => `A user or token named ${name} already exists.`,
   accountNameHint: 'Lower-case letters, digits and . _ @ -', passwordHint: 'At least 12 characters.', role: 'Role',
   endsAfter: 'Days until expiry', endsHint: 'Leave empty for no expiry.', endStays: 'Leave empty to keep the current expiry.',

@@ -38,6 +38,13 @@ async function remove({ name }) {
   }
 }
 
+async function removeFactor({ name }) {
+  const title = t.removeFactorOf(name), command = () => `${commandLine('console user', [name])} --totp=false`;
+  if (await ask({ title, command, text: t.removeFactorText, verb: t.remove, danger: true })) {
+    run({ title }, () => call('POST', '/v1/accounts', { name, user: true, change_totp: { remove: true } }));
+  }
+}
+
 const endOf = ({ expires }) => !expires ? t.neverEnds : Date.parse(expires) < Date.now() ? t.ended(moment(expires)) : t.ends(moment(expires));
 
 const Accounts = ({ user, all }) => html`<section class="card stack">
@@ -47,8 +54,9 @@ const Accounts = ({ user, all }) => html`<section class="card stack">
   </div>
   ${!all.length && html`<${Empty}>${user ? t.noUsers : t.noTokens}<//>`}
   ${all.map(account => html`<div class="row account" key=${account.name} data-account=${account.name}>
-    <div class="grow"><strong>${account.name}</strong><br /><small>${endOf(account)}</small></div>
+    <div class="grow"><strong>${account.name}</strong><br /><small>${endOf(account)}${account.totp && ` · ${t.secondFactor}`}</small></div>
     <${Badge} tone="idle">${t.roleNames[account.role]}<//>
+    ${account.totp && html`<button class="small" onClick=${() => removeFactor(account)}>${t.removeFactor}</button>`}
     ${user && html`<button class="small" onClick=${() => set(user, account)}>${t.change}</button>`}
     <button class="small" onClick=${() => remove(account)}>${t.remove}</button>
   </div>`)}

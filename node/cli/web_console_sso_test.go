@@ -1,0 +1,56 @@
+package cli
+
+import (
+	"context"
+	"log/slog"
+	"reflect"
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+)
+
+// fakeSSO has fixed settings, and records the requested ones.
+type fakeSSO chan api.SSO
+
+func (fakeSSO) SSO() (api.SSO, error) {
+	return api.SSO{Issuer: "issuer", CA: "old", Roles: []api.GroupRole{{Role: api.Look, Group: "all"}}}, nil
+}
+func (f fakeSSO) SetSSO(_ context.Context, s api.SSO) (api.SSO, error) { f <- s; return s, nil }
+func (f fakeSSO) DisableSSO() error                                    { f <- api.SSO{}; return nil }
+
+func TestWebConsoleSSOFlags(t *testing.T) {
+	requests := make(fakeSSO, 9)
+	serveAgent(t, (&api.Backend{SSO: requests, Log: slog.New(slog.DiscardHandler)}).Handler(), nil)
+	run := func(args, input string) error {
+		var out strings.Builder
+		return newApp(strings.NewReader(input), &out, &out).RunContext(t.Context(), strings.Fields("vmctl console sso "+args))
+	}
+	for args, input := range map[string]string{
+		"--role admin": "", "--role root=it": "", "--off --device-flow": "", "--secret-file -": "\n", "--ca-file -": "BEGIN PRIVATE KEY",
+	} {
+		if err := run(args, input); err == nil || api.AsError(err).Code != api.Usage || len(requests) > 0 {
+			t.Fatalf("%s: %v", args, err)
+		}
+	}
+	for args, want := range map[string]api.SSO{
+		"--off": {},
+		"--role admin=cn=it,o=shop --ca-file= --secret-file -": {
+			Issuer: "issuer", ClientSecret: new("word"), Roles: []api.GroupRole{{Role: api.Administer, Group: "cn=it,o=shop"}},
+		},
+	} {
+		if err := run(args, "\ufeffword\r\n"); err != nil || len(requests) != 1 {
+			t.Fatalf("%s: %v", args, err)
+		}
+		if got := <-requests; !reflect.DeepEqual(got, want) {
+			t.Errorf("%s requests %+v", args, got)
+		}
+	}
+}
+
+func TestWebConsoleTOTPNeedsAnAgentThatKnowsIt(t *testing.T) {
+	k, run := startConsoleAgent(t)
+	if got := run("user --totp bert", "twelve letters\n123456\n"); got.err == nil || !strings.Contains(got.err.Error(), "second factor") || len(k.accounts) > 0 {
+		t.Errorf("%+v", got)
+	}
+}

@@ -1,0 +1,46 @@
+package sso
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net/url"
+
+	"github.com/coreos/go-oidc/v3/oidc"
+	"golang.org/x/oauth2"
+)
+
+// CodeLogin is a login by the authorization code flow, with PKCE and a nonce.
+type CodeLogin struct {
+	provider                            *Provider
+	redirectURI, state, nonce, verifier string
+}
+
+// BeginCodeLogin begins a login from which the provider sends the browser to redirectURI.
+func (p *Provider) BeginCodeLogin(redirectURI string) *CodeLogin {
+	return &CodeLogin{provider: p, redirectURI: redirectURI, state: rand.Text(), nonce: rand.Text(), verifier: oauth2.GenerateVerifier()}
+}
+
+// URL returns the provider's page for this login.
+func (l *CodeLogin) URL() string {
+	return l.provider.client(l.redirectURI).AuthCodeURL(l.state, oidc.Nonce(l.nonce), oauth2.S256ChallengeOption(l.verifier))
+}
+
+// Finish redeems the query with which the browser has returned.
+func (l *CodeLogin) Finish(ctx context.Context, query url.Values) (Identity, error) {
+	p := l.provider
+	switch {
+	case query.Get("state") != l.state:
+		return Identity{}, errors.New("the response belongs to another login")
+	case query.Has("iss") && query.Get("iss") != p.config.Issuer:
+		return Identity{}, errors.New("the response comes from another issuer")
+	case query.Has("error"):
+		return Identity{}, fmt.Errorf("the provider answers %.64q", query.Get("error"))
+	}
+	token, err := p.client(l.redirectURI).Exchange(p.transport.attach(ctx), query.Get("code"), oauth2.VerifierOption(l.verifier))
+	if err != nil {
+		return Identity{}, requestError("redeem the authorization code", err)
+	}
+	return p.identify(ctx, token, l.nonce)
+}

@@ -1,0 +1,7 @@
+// Package sso asks an OpenID Connect provider who a user is, by the authorization code flow or the device flow.
+//
+// Invariants:
+//   - An Identity comes only from an unexpired ID token that the provider has signed for this client.
+//   - Every request, and every address to which a user is sent, uses HTTPS.
+//   - The provider is contacted only during a call, and none of its tokens is kept.
+package sso
