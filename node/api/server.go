@@ -68,6 +68,7 @@ type Backend struct {
 	Cloner      GuestCloner
 	Support     SupportReporter
 	Logins      LoginProber
+	SSO         SSOManager
 	Jobs        *JobList
 	StoredJobs  StoredJobManager
 	Launcher    GuestLauncher

@@ -173,7 +173,7 @@ func TestRotateKeysUnderLoad(t *testing.T) {
 				c.expectTexts(c.run(c.A, "cluster rotate-keys"), "has not confirmed")
 			}
 			log := string(lab.ReadFileFrom(c.A.AgentLogPath(), int64(logged)))
-			if strings.Contains(log, "frozen") || strings.Contains(log, "resync") {
+			if strings.Contains(log, "lease-expired") || strings.Contains(log, "resync") {
 				t.Errorf("the rotations have disturbed the guest:\n%s", log)
 			}
 			cut := c.powerCut(c.A)

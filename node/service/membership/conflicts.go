@@ -161,14 +161,16 @@ func describeValue(key string, value []byte) string {
 	case kind == records.KindBalance:
 		return "off"
 	case kind == records.KindAccount:
-		account := decodeAs[struct {
-			Role api.AccountRole
-			Salt string
-		}](value)
+		account := decodeAs[storedAccount](value)
 		if account.Salt == "" {
 			return "the token with the role " + web.RoleDisplayName(account.Role)
 		}
+		if account.TOTPSeed != "" {
+			return "the password and the second factor with the role " + web.RoleDisplayName(account.Role)
+		}
 		return "the password with the role " + web.RoleDisplayName(account.Role)
+	case kind == records.KindSSO:
+		return "the provider " + decodeAs[storedSSO](value).Provider.Issuer
 	case kind == records.KindDevice:
 		var mappings []string
 		for node, location := range decodeAs[records.HostDevice](value).On {

@@ -56,9 +56,28 @@ func exposedBySetting(key string, value []byte) (list []api.Exposure) {
 			add("s3-credentials", "the S3 credentials of backup target "+name, "withdraw them at the provider, and give the target new ones")
 		}
 	case kind == records.KindAccount:
-		if account := decodeAs[struct{ Salt string }](value); account.Salt != "" { // the hash of a token cannot be reversed
+		account := decodeAs[storedAccount](value)
+		if account.Salt != "" { // the hash of a token cannot be reversed
 			add("password", "the password hash of user "+name, "run `vmctl console user "+name+"`")
+		}
+		if account.TOTPSeed != "" {
+			add("totp", "the second factor of user "+name, "run `vmctl console user "+name+" --totp`")
+		}
+	case kind == records.KindSSO:
+		if provider := decodeAs[storedSSO](value).Provider; provider.ClientSecret != "" {
+			add("sso-secret", "the client secret for "+provider.Issuer, "replace it there, and run `vmctl console sso` with the new one")
 		}
 	}
 	return list
 }
+
+// The parts of the web console's settings that this package describes.
+type (
+	storedAccount struct {
+		Role           api.AccountRole
+		Salt, TOTPSeed string
+	}
+	storedSSO struct {
+		Provider struct{ Issuer, ClientSecret string }
+	}
+)
