@@ -141,8 +141,9 @@ func (m *Members) certifyEnrolled(request transport.JoinRequest) (reply transpor
 	err = m.changeKeys(func(k *keyring.Keyring) error {
 		r := m.record
 		request.Installation = r.Roster.Installations[request.Node]
-		if k.Pins = k.Pins.With(request.Node, m.identity.PinFor(request)); k.Pins[request.Node].IsRevoked() {
-			return model.Errorf(model.Conflict, "node %s was revoked", request.Node).
+		pin := m.identity.PinFor(request)
+		if k.Pins = k.Pins.With(request.Node, pin); !k.Pins.Live()[request.Node].IsSameKey(pin) {
+			return model.Errorf(model.Conflict, "node %s was revoked, or has another key", request.Node).
 				WithHint("Run `vmctl cluster remove %s --confirm-off` on a member, and join again.", request.Node)
 		}
 		extra, err := msgpack.Marshal(joinExtra{Members: r.Members, Witnesses: r.Witnesses, Joins: r.Joins, Roster: r.Roster, Sponsor: m.self, Keys: *k})
@@ -190,7 +191,7 @@ func validToken(tx *store.Tx, request transport.JoinRequest, mayRepeat bool) (jo
 		message := fmt.Sprintf("the token was used already, by %s; create a new one with `vmctl cluster token`", row.Value.UsedBy)
 		err = &wire.RefusedError{Code: string(model.Unsafe), Message: message}
 	case row.Value.IsVoid:
-		err = &wire.RefusedError{Code: string(model.Unsafe), Message: "the token is older than a host's revocation; create a new one with `vmctl cluster token`"}
+		err = &wire.RefusedError{Code: string(model.Unsafe), Message: "the token has ended with a change of the keys; create a new one with `vmctl cluster token`"}
 	case time.Now().After(row.Value.Expires) || time.Until(row.Value.Expires) > 2*tokenTTL: // or the clock was far ahead
 		err = &wire.RefusedError{Code: string(model.Unsafe), Message: "the token has expired; create a new one with `vmctl cluster token`"}
 	}

@@ -39,7 +39,7 @@ func (r MembershipRecord) withSettledKeys(self string) (MembershipRecord, *trans
 	r.Keys = r.Keys.Merge(keyring.Keyring{Pins: r.pinsOfMembership(self), Rotation: own.Rotation})
 	own.Confirmed = r.Keys.Digest()
 	r.Keys.Pins = r.Keys.Pins.With(self, own)
-	id.Pins, id.CAGeneration = r.Keys.Pins, r.Keys.Authority.Generation
+	id.Pins, id.CAGeneration, id.IsCAExposed = r.Keys.Pins, r.Keys.Authority.Generation, r.Keys.NeedsNewAuthority()
 	return r, id, nil
 }
 
@@ -110,8 +110,8 @@ func (m *Members) ReplaceAuthority() error {
 		if !k.NeedsNewAuthority() || !k.Pins.IsComplete() {
 			return nil
 		}
-		cert, key, err := transport.NewAuthority(m.identity.Cluster, m.identity.ClusterName)
-		*k = k.WithAuthority(cert, key)
+		next, err := m.identity.NextAuthority()
+		*k = k.WithAuthority(next)
 		return err
 	})
 }
@@ -158,8 +158,8 @@ func voidTokens(tx *store.Tx) error {
 
 const pinsTimeout = 3 * time.Second
 
-// ErrOtherPins means that a witness admits other hosts than this node does.
-var ErrOtherPins = errors.New("it has pinned other hosts")
+// ErrOtherPins means that a witness admits other keys than this node does. It may also be a moment ahead of this node.
+var ErrOtherPins = errors.New("it has pinned other keys")
 
 // SendPins passes the pins to a witness, and stores its confirmation. Nothing is learnt from a witness.
 func (m *Members) SendPins(ctx context.Context, witnessID string) error {
@@ -181,7 +181,7 @@ func (m *Members) SendPins(ctx context.Context, witnessID string) error {
 	if err := transport.Call(conn, id.Trust(), &stored); err != nil {
 		return err
 	}
-	if !keyring.AdmitSameHosts(id.Pins, stored.Pins) {
+	if !keyring.AdmitSameKeys(id.Pins, stored.Pins) || !bytes.Equal(id.CACert, stored.CACert) {
 		return ErrOtherPins
 	}
 	return m.setReceipt(witnessID, WitnessReceipt{record.Keys.WitnessDigest(), record.Keys.Authority.Rotation, id.Pins.IsComplete()})

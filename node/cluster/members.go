@@ -108,7 +108,7 @@ func (m *Members) save(record MembershipRecord, with ...func(*store.Tx) error) e
 	if err != nil {
 		return err
 	}
-	if record.Keys.Pins.BarsMoreThan(m.record.Keys.Pins) {
+	if record.Keys.Pins.BarsMoreThan(m.record.Keys.Pins) || record.Keys.Rotation > m.record.Keys.Rotation {
 		with = append(with, voidTokens)
 	}
 	err = m.db.Update(func(tx *store.Tx) error {

@@ -59,7 +59,7 @@ type Witness struct {
 type joinToken struct {
 	Expires time.Time `msgpack:"expires"`
 	UsedBy  string    `msgpack:"used_by"`
-	IsVoid  bool      `msgpack:"void,omitempty"` // a host was shut out, which may have made it
+	IsVoid  bool      `msgpack:"void,omitempty"` // the holder of a former key may have made it
 }
 
 // LocalNodeRecord is this node's stored record about itself.

@@ -38,7 +38,13 @@ type DialTarget struct {
 // other end, such as leases or disk replication. guest names the guest that the connection is for,
 // if any.
 func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest string, opts wire.Options) (*wire.Conn, error) {
-	check := func(chain []*x509.Certificate) error { return id.VerifyNode(chain, to.Name) }
+	var unpinned error
+	check := func(chain []*x509.Certificate) error {
+		if unpinned = id.VerifyNode(chain, to.Name); unpinned != nil && !id.isLaterHost(chain, to.Name) {
+			return unpinned
+		}
+		return nil
+	}
 	if len(to.Fingerprint) > 0 {
 		check = verifyPinned(to.Fingerprint)
 	}
@@ -59,6 +65,10 @@ func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest s
 		hello.Lineage = to.Gate.Lineage(remote)
 	}
 	conn, welcome, err := exchangeHellos(raw, hello, opts, dialTimeout)
+	if err == nil && unpinned != nil {
+		conn.Close()
+		return nil, fmt.Errorf("connect to %s: %w", to.Addr, unpinned)
+	}
 	if err != nil || to.Gate == nil {
 		return conn, err
 	}

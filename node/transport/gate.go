@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"crypto/x509"
+	"errors"
 	"time"
 
 	"vmctl/ha/wire"
@@ -25,6 +26,13 @@ type Gate interface {
 	// Admit returns a context that is done when the remote end has been superseded, or the local one is refused.
 	Admit(Remote) (context.Context, wire.Progress, error)
 }
+
+// ErrShutOut is the cause with which a Gate ends the admission of a host that was revoked or removed.
+var ErrShutOut = errors.New("the host is shut out")
+
+// streamGrace is how long the replication streams from such a host outlast its votes. An owner that lost a stream first would have a
+// third vote, which has not heard of the revocation yet, call the replica outdated. The guest could then not fail over.
+const streamGrace = 2 * time.Second
 
 func remoteOf(cluster, name string, cert *x509.Certificate, began time.Time) Remote {
 	return Remote{Cluster: cluster, Name: name, Installation: installationOf(cert), Serial: cert.SerialNumber.Text(36), Began: began}

@@ -13,6 +13,7 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -40,7 +41,8 @@ type Credentials struct {
 	Cert        []byte `msgpack:"cert"`
 	Key         []byte `msgpack:"key"`
 	// Successions are the certificates with which the node's last keys have each vouched for the next, oldest first.
-	Successions [][]byte `msgpack:"successions,omitempty"`
+	Successions   [][]byte `msgpack:"successions,omitempty"`
+	CASuccessions [][]byte `msgpack:"ca_successions,omitempty"` // the same for the CA
 }
 
 // TLSIdentity holds a node's certificate and key, and the keys and the CA that the node trusts. It must
@@ -49,6 +51,7 @@ type TLSIdentity struct {
 	Credentials
 	Pins         keyring.Pins
 	CAGeneration uint64
+	IsCAExposed  bool // a host that is shut out has the CA's key
 
 	authority    *x509.Certificate
 	authorityKey *ecdsa.PrivateKey
@@ -59,7 +62,7 @@ type TLSIdentity struct {
 // first node.
 func NewClusterIdentity(clusterID, clusterName, firstNodeName string) (_ *TLSIdentity, err error) {
 	creds := Credentials{Cluster: clusterID, ClusterName: clusterName}
-	if creds.CACert, creds.CAKey, err = NewAuthority(clusterID, clusterName); err != nil {
+	if creds.CACert, creds.CAKey, err = newAuthority(clusterID, clusterName); err != nil {
 		return nil, err
 	}
 	nodeKey, err := NewPrivateKeyDER()
@@ -69,8 +72,7 @@ func NewClusterIdentity(clusterID, clusterName, firstNodeName string) (_ *TLSIde
 	return creds.issueIdentity(holder{name: firstNodeName}, nodeKey)
 }
 
-// NewAuthority creates a CA for a cluster.
-func NewAuthority(clusterID, clusterName string) (certDER, keyDER []byte, _ error) {
+func newAuthority(clusterID, clusterName string) (certDER, keyDER []byte, _ error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, nil, fmt.Errorf("generate the cluster's key: %w", err)
@@ -133,7 +135,7 @@ func ParseTLSIdentity(stored Credentials) (*TLSIdentity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the node's key: %w", err)
 	}
-	id.keyPair = tls.Certificate{Certificate: append([][]byte{stored.Cert, stored.CACert}, stored.Successions...), PrivateKey: key}
+	id.keyPair = tls.Certificate{Certificate: slices.Concat([][]byte{stored.Cert, stored.CACert}, stored.Successions, stored.CASuccessions), PrivateKey: key}
 	if id.keyPair.Leaf, err = x509.ParseCertificate(stored.Cert); err != nil {
 		return nil, fmt.Errorf("read the node's certificate: %w", err)
 	}

@@ -89,7 +89,7 @@ func (id *TLSIdentity) IssueJoinReply(request JoinRequest, clusterState []byte) 
 	if !ok {
 		return JoinReply{}, errors.New("read the joining node's key: not an ECDSA key")
 	}
-	creds := Credentials{Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert, CAKey: id.CAKey}
+	creds := Credentials{Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert, CAKey: id.CAKey, CASuccessions: id.CASuccessions}
 	if creds.Cert, err = id.issue(holder{name: request.Node, installation: request.Installation, rotation: id.OwnPin().Rotation}, public); err != nil {
 		return JoinReply{}, err
 	}

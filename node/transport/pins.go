@@ -51,8 +51,8 @@ func verifyNode(authority *x509.Certificate, pin keyring.Pin, chain []*x509.Cert
 	case shown.Installation < max(pin.Barred, pin.Installation):
 		return &FormerKeyError{Node: node}
 	case pin.Key == "" && !pin.IsRevoked():
-		return verifySignedBy(authority, chain[0])
-	case shown.Installation == pin.Installation && leadsTo(pin.Key, chain):
+		return verifyUnderLineOf(authority, chain)
+	case shown.Installation == pin.Installation && leadsTo(pin.Key, chain[0], nextKeyName, chain):
 		return nil
 	case shown.Installation == pin.Installation && shown.Rotation < pin.Rotation:
 		return &FormerKeyError{Node: node, IsSameHost: true}
@@ -60,9 +60,16 @@ func verifyNode(authority *x509.Certificate, pin keyring.Pin, chain []*x509.Cert
 	return fmt.Errorf("its key is not the one that is pinned for node %s: %w", node, ErrUntrusted)
 }
 
+// isLaterHost reports whether a chain is that of a host that has taken a node's name since this node last heard of the cluster. Such a
+// host is trusted with nothing but a refusal, from which a restored or replaced host learns that it must stop its guests.
+func (id *TLSIdentity) isLaterHost(chain []*x509.Certificate, node string) bool {
+	return !id.IsCAExposed && verifyName(chain, node) == nil && installationOf(chain[0]) > id.Pins[node].Installation &&
+		verifyUnderLineOf(id.authority, chain) == nil
+}
+
 // PinOf returns the pin that a certificate matches.
 func PinOf(cert *x509.Certificate) keyring.Pin {
-	return keyring.Pin{Installation: installationOf(cert), Rotation: rotationOf(cert), Key: string(cert.RawSubjectPublicKeyInfo)}
+	return keyring.Pin{Installation: installationOf(cert), Rotation: rotationOf(cert), Key: string(cert.RawSubjectPublicKeyInfo), IsInUse: true}
 }
 
 // OwnPin returns the pin of this node's certificate.

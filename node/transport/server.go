@@ -99,7 +99,14 @@ func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Tracke
 	defer stop()
 	release := func() bool { return true }
 	defer func() { release() }()
-	conn, hello, err := s.handshake(ctx, raw, entry, func(current context.Context) { release = context.AfterFunc(current, func() { raw.Close() }) })
+	conn, hello, err := s.handshake(ctx, raw, entry, func(current context.Context, hello wire.Hello) {
+		release = context.AfterFunc(current, func() {
+			if hello.Guest != "" && errors.Is(context.Cause(current), ErrShutOut) {
+				wait.Sleep(ctx, streamGrace)
+			}
+			raw.Close()
+		})
+	})
 	if err != nil {
 		if logLimiter.Allow() {
 			s.Log.Info("connection refused", "from", raw.RemoteAddr().String(), "node", hello.Node, "purpose", hello.Purpose, "error", err)
@@ -127,7 +134,9 @@ func isAuthenticated(hello wire.Hello) bool {
 }
 
 // handshake calls onAdmitted with the result of the Gate.
-func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.TrackedConn, onAdmitted func(context.Context)) (*wire.Conn, wire.Hello, error) {
+func (s *Server) handshake(
+	ctx context.Context, raw net.Conn, entry *throttle.TrackedConn, onAdmitted func(context.Context, wire.Hello),
+) (*wire.Conn, wire.Hello, error) {
 	began := time.Now()
 	cert, err := s.Authorizer.Certificate()
 	if err != nil {
@@ -171,7 +180,7 @@ func (s *Server) handshake(ctx context.Context, raw net.Conn, entry *throttle.Tr
 		remote.Lineage = h.Lineage
 		current, progress, err := s.Gate.Admit(remote)
 		if conn.Progress = progress; err == nil {
-			onAdmitted(current)
+			onAdmitted(current, h)
 		}
 		return err
 	})

@@ -6,12 +6,14 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 
 	"vmctl/node/model"
 	"vmctl/node/transport"
+	"vmctl/node/transport/keyring"
 	"vmctl/store"
 )
 
@@ -68,6 +70,8 @@ func (w *witnessServer) isOverride(request transport.WitnessEnrolRequest, enroll
 
 // override replaces a cluster's pins with those of the request. The caller must hold enrolMu.
 func (w *witnessServer) override(request transport.WitnessEnrolRequest, record clusterRecord) error {
+	unchanged := record.Pins.Live()
+	maps.DeleteFunc(unchanged, func(node string, pin keyring.Pin) bool { return !pin.IsSameKey(request.Pins[node]) })
 	record.Trust = request.Trust()
 	if err := w.newOverrideKey(); err != nil {
 		return err
@@ -76,5 +80,5 @@ func (w *witnessServer) override(request transport.WitnessEnrolRequest, record c
 		return err
 	}
 	w.config.Log.Warn("pins replaced with a token", "cluster", record.Name, "id", request.Cluster)
-	return w.gate.ForgetOtherHosts(request.Cluster, record.Pins)
+	return w.gate.ForgetOtherHosts(request.Cluster, unchanged)
 }

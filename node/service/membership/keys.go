@@ -3,6 +3,7 @@ package membership
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -150,7 +151,11 @@ func (s *Service) awaitKeys(ctx context.Context, leaving string) {
 		record, _ := s.Peers.Members.MembershipAndTLSIdentity()
 		keys := record.Keys
 		if isWitnessUp && record.Receipts[witness].Digest != keys.WitnessDigest() {
-			isWitnessUp = s.sendPins(ctx, witness) == nil
+			err := s.sendPins(ctx, witness)
+			if errors.Is(err, cluster.ErrOtherPins) { // it may have heard from another node first
+				s.Peers.SyncAll(ctx)
+			}
+			isWitnessUp = err == nil || s.Peers.Members.Keyring().WitnessDigest() != keys.WitnessDigest()
 			continue
 		}
 		hasQuorum := s.mayEtcdHaveQuorum(record)

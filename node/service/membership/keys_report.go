@@ -12,6 +12,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/transport"
 	"vmctl/node/transport/keyring"
+	"vmctl/node/transport/lineage"
 )
 
 func (r *Reporter) keys(ctx context.Context) api.ClusterKeys {
@@ -20,11 +21,19 @@ func (r *Reporter) keys(ctx context.Context) api.ClusterKeys {
 	return describeKeys(record, witness, r.witnessError(witness))
 }
 
-// witnessError returns the result of the last attempt to send the pins to a witness.
+// pinsAttempt is the result of sending a witness the pins with a digest.
+type pinsAttempt struct {
+	digest string
+	err    error
+}
+
+// witnessError returns the result of the last attempt to send the present pins to a witness.
 func (r *Reporter) witnessError(witness string) error {
 	stored, _ := r.witnessErrors.Load(witness)
-	err, _ := stored.(error)
-	return err
+	if last, ok := stored.(pinsAttempt); ok && last.digest == r.Peers.Members.Keyring().WitnessDigest() {
+		return last.err
+	}
+	return nil
 }
 
 func fingerprint(der []byte) string { return hex.EncodeToString(transport.CertFingerprint(der)) }
@@ -82,7 +91,7 @@ func describeKeys(record cluster.MembershipRecord, witness string, witnessErr er
 
 func isKeyRefused(err error) bool {
 	refused, ok := errors.AsType[*wire.RefusedError](err)
-	return ok && (refused.Code == transport.CodeReplaced || strings.HasSuffix(refused.Message, transport.ErrUntrusted.Error()))
+	return ok && (lineage.Standing(refused.Code).IsFinal() || strings.HasSuffix(refused.Message, transport.ErrUntrusted.Error()))
 }
 
 func witnessName(record cluster.MembershipRecord, id string) string {

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -103,6 +104,7 @@ func (s *Service) informWitness(ctx context.Context, witness string) {
 	delay := watchInterval
 	s.afterEachChange(ctx, func() bool {
 		digest := s.Peers.Members.Keyring().WitnessDigest()
+		failure = cmp.Or(failure, s.reporter.witnessError(witness)) // a command may have tried since
 		if digest == sent && (failure == nil || time.Now().Before(retryAt) && !s.isUrgent(ctx, witness)) {
 			return failure == nil
 		}
@@ -122,9 +124,10 @@ func (s *Service) isUrgent(ctx context.Context, witness string) bool {
 }
 
 func (s *Service) sendPins(ctx context.Context, witness string) error {
+	digest := s.Peers.Members.Keyring().WitnessDigest()
 	err := s.Peers.Members.SendPins(ctx, witness)
 	if ctx.Err() == nil {
-		s.reporter.witnessErrors.Store(witness, err)
+		s.reporter.witnessErrors.Store(witness, pinsAttempt{digest, err})
 	}
 	return err
 }

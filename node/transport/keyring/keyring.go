@@ -23,6 +23,8 @@ type Authority struct {
 	Generation uint64 `msgpack:"generation,omitempty"`
 	Cert       []byte `msgpack:"cert"`
 	Key        []byte `msgpack:"key"`
+	// Successions are the certificates with which the last CAs have each vouched for the next, oldest first.
+	Successions [][]byte `msgpack:"successions,omitempty"`
 	// Rotation and Bars are those of the keyring in which the CA was made. The hosts that were barred by then have never seen it.
 	Rotation uint64            `msgpack:"rotation,omitempty"`
 	Bars     map[string]uint64 `msgpack:"bars,omitempty"`
@@ -43,8 +45,9 @@ func (k Keyring) NeedsNewAuthority() bool {
 }
 
 // WithAuthority returns the keyring with a new CA.
-func (k Keyring) WithAuthority(cert, key []byte) Keyring {
-	k.Authority = Authority{Generation: k.Authority.Generation + 1, Cert: cert, Key: key, Rotation: k.Rotation, Bars: k.Pins.Bars()}
+func (k Keyring) WithAuthority(next Authority) Keyring {
+	next.Generation, next.Rotation, next.Bars = k.Authority.Generation+1, k.Rotation, k.Pins.Bars()
+	k.Authority = next
 	return k
 }
 

@@ -12,7 +12,7 @@ func randomKeyring(random *rand.Rand) Keyring {
 	small := func() uint64 { return random.Uint64N(2) }
 	k := Keyring{Pins: Pins{}, Rotation: small(), Authority: Authority{Generation: small(), Cert: []byte{byte(small())}}}
 	for range 3 {
-		k.Pins[fmt.Sprint(small())] = Pin{small(), small() + small(), small(), small(), fmt.Sprint(small()), small() == 0, fmt.Sprint(small())}
+		k.Pins[fmt.Sprint(small())] = Pin{small(), small() + small(), small(), small(), fmt.Sprint(small()), small() == 0, small() == 0, fmt.Sprint(small())}
 	}
 	return k
 }
@@ -44,7 +44,7 @@ func TestRevocationOutranksWhatTheHostSays(t *testing.T) {
 // Each of two concurrent revocations may have handed its CA to the host that the other one shuts out.
 func TestConcurrentRevocationsNeedAThirdCA(t *testing.T) {
 	revoke := func(name string) Keyring {
-		return Keyring{Pins: Pins{"a": {Key: "a"}, "c": {Key: "c"}, "d": {Key: "d"}}.Barring(name, 0)}.WithAuthority([]byte(name), nil)
+		return Keyring{Pins: Pins{"a": {Key: "a"}, "c": {Key: "c"}, "d": {Key: "d"}}.Barring(name, 0)}.WithAuthority(Authority{Cert: []byte(name)})
 	}
 	first := revoke("c")
 	first.Pins = first.Pins.With("a", Pin{Key: "a", Confirmed: first.Digest()})

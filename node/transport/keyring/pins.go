@@ -17,6 +17,8 @@ type Pin struct {
 	Key string `msgpack:"key,omitempty"`
 	// Legacy is set if the host runs vmctl 0.3.0, which checks only the CA.
 	Legacy bool `msgpack:"legacy,omitempty"`
+	// IsInUse is set once the host itself has shown Key. A join that was interrupted leaves a key that no host has.
+	IsInUse bool `msgpack:"in_use,omitempty"`
 	// Confirmed is the Keyring.Digest that the host has stored.
 	Confirmed string `msgpack:"confirmed,omitempty"`
 }
@@ -29,13 +31,29 @@ func (p Pin) NeedsCA() bool { return !p.IsRevoked() && (p.Legacy || p.Key == "")
 
 func (p Pin) merge(other Pin) Pin {
 	barred := max(p.Barred, other.Barred)
-	order := cmp.Or(cmp.Compare(p.Installation, other.Installation), cmp.Compare(p.Rotation, other.Rotation), cmp.Compare(p.Version, other.Version),
-		cmp.Compare(p.Key, other.Key), cmp.Compare(p.Confirmed, other.Confirmed))
-	if order < 0 || order == 0 && other.Legacy {
+	order := cmp.Or(cmp.Compare(p.Installation, other.Installation), compareFlags(p.IsInUse, other.IsInUse),
+		cmp.Compare(p.Rotation, other.Rotation), cmp.Compare(p.Version, other.Version),
+		cmp.Compare(p.Key, other.Key), cmp.Compare(p.Confirmed, other.Confirmed), compareFlags(p.Legacy, other.Legacy))
+	if order < 0 {
 		p = other
 	}
 	p.Barred = barred
 	return p
+}
+
+func compareFlags(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return 1
+	}
+	return -1
+}
+
+// IsSameKey reports whether two pins accept the same certificates.
+func (p Pin) IsSameKey(other Pin) bool {
+	return p.Installation == other.Installation && p.Key == other.Key
 }
 
 // Pins holds the pins by node name. It is all that a witness or an etcd member knows of a Keyring.
@@ -125,9 +143,5 @@ func (p Pins) Accept(sent Pins) Pins {
 	return sent
 }
 
-// AdmitSameHosts reports whether two lists differ at most in the age of their keys.
-func AdmitSameHosts(a, b Pins) bool {
-	return maps.EqualFunc(a.Live(), b.Live(), func(a, b Pin) bool {
-		return a.Installation == b.Installation && (a.Rotation != b.Rotation || a.Key == b.Key)
-	})
-}
+// AdmitSameKeys reports whether two lists accept the same certificates.
+func AdmitSameKeys(a, b Pins) bool { return maps.EqualFunc(a.Live(), b.Live(), Pin.IsSameKey) }

@@ -176,7 +176,7 @@ func (g *Gate) changeStanding(to Standing) {
 // dismiss ends the connections of a remote end.
 func (g *Gate) dismiss(key [2]string) {
 	if a := g.admissions[key]; a != nil {
-		a.cancel()
+		a.cancel(nil)
 		delete(g.admissions, key)
 	}
 }
@@ -214,6 +214,9 @@ func (g *Gate) Require(cluster, name string, installation uint64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if installation > g.clusters[cluster][name].Installation {
+		if a := g.admissions[[2]string{cluster, name}]; a != nil {
+			a.cancel(transport.ErrShutOut)
+		}
 		g.note(cluster, name, sighting{Installation: installation})
 	}
 }
@@ -321,7 +324,7 @@ func (g *Gate) judgeSelf(cluster string, theirs wire.Lineage) error {
 		return errRefusedHere
 	case g.own.Standing == Moved:
 		return errors.New("the moved state directory of the answering host is not confirmed yet")
-	case g.IsWitness && theirs.Seen != nil && !theirs.WasJustSeen && time.Since(g.started) < recently:
+	case g.IsWitness && theirs.Seen != nil && !theirs.WasJustSeen && time.Since(g.started) < recently && theirs.Seen.ID != g.shown[len(g.shown)-1].ID:
 		// This node may have missed a vote that the witness has lost, and the node that knows of it has not called yet.
 		return errors.New("the witness has just started")
 	}
@@ -346,7 +349,7 @@ func (g *Gate) note(cluster, name string, next sighting) *admission {
 	a := g.admissions[key]
 	if a == nil {
 		a = &admission{gate: g, cluster: cluster, name: name}
-		a.ctx, a.cancel = context.WithCancel(context.Background())
+		a.ctx, a.cancel = context.WithCancelCause(context.Background())
 		g.admissions[key] = a
 	}
 	if next != known {
@@ -363,7 +366,7 @@ type admission struct {
 	gate          *Gate
 	cluster, name string
 	ctx           context.Context
-	cancel        context.CancelFunc
+	cancel        context.CancelCauseFunc
 	pulsedAt      time.Time // when its sighting last changed
 	heardAt       time.Time // of its last lease message
 	isUnstored    bool      // a lease connection has brought a pulse since the last flush
