@@ -300,11 +300,11 @@ func TestSlowCreateDoesNotBlock(t *testing.T) {
 		t.Fatal(err)
 	}
 	fifo := filepath.Join(dir, "turn")
-	if err := syscall.Mkfifo(fifo, 0o600); err != nil {
+	if err := syscall.Mkfifo(fifo, 0o644); err != nil {
 		t.Fatal(err)
 	}
 	script := fmt.Sprintf("#!/bin/sh\ncase \"$*\" in *slow*) read x <%s;; esac\nexec %s \"$@\"\n", fifo, tool)
-	if err := os.WriteFile(filepath.Join(dir, "qemu-img"), []byte(script), 0o700); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "qemu-img"), []byte(script), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))

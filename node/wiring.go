@@ -189,6 +189,7 @@ func (n *Node) wirePlatform(ctx context.Context, p *parts) (err error) {
 		return err
 	}
 	p.platform.Jail, p.platform.JailPaths = config.Jail == nil || *config.Jail, config.JailPaths
+	n.sandboxTools(p.platform)
 	p.platform.LocateDevice = func(uuid, name string) (hostdev.Location, error) { return n.devices.Locate(uuid, name) }
 	p.store = snapshot.NewLocalStore(filepath.Join(config.StateDir, "snapshots"))
 	n.run(p.watchdog.Run)

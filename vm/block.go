@@ -278,9 +278,14 @@ func CheckDiskFileSizeLimit(file DiskFile, size int64) error {
 	return disk.CheckMaxFileSize(file.Path, size)
 }
 
+// QEMUImgFor returns the tool for a guest's existing disks, which an instant restore may not have filled yet.
+func QEMUImgFor(h Host, l Layout) disk.QEMUImg {
+	return disk.QEMUImg{Path: h.QEMUImg, BackingSocket: l.InstantRestoreNBDSocket()}
+}
+
 // GrowStoppedDisk durably enlarges a disk of a stopped guest.
-func GrowStoppedDisk(ctx context.Context, h Host, d specs.Disk, file DiskFile, size int64) error {
-	return disk.QEMUImg{Path: h.QEMUImg}.Grow(ctx, file.Path, file.Format, size, d.Preallocate)
+func GrowStoppedDisk(ctx context.Context, h Host, l Layout, d specs.Disk, file DiskFile, size int64) error {
+	return QEMUImgFor(h, l).Grow(ctx, file.Path, file.Format, size, d.Preallocate)
 }
 
 // DiskSizes returns the virtual size of each disk, in spec order.

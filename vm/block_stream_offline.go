@@ -6,18 +6,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
-	"net"
 	"os"
 	"os/exec"
-	"runtime"
 	"strings"
-	"syscall"
 	"time"
 
 	"vmctl/vm/disk"
 	"vmctl/vm/qmp"
+	"vmctl/vm/sandbox"
 )
 
 // offlineStreamExitTimeout is how long an interrupted stream may take to store its progress. A QEMU that waits for the
@@ -45,28 +42,29 @@ func (s OfflineStream) StreamFromBacking(ctx context.Context, diskName, path str
 		return err
 	}
 	socket := s.Layout.offlineStreamQMPSocket()
-	listener, err := listenForChild(socket)
+	listener, err := sandbox.Listen(socket)
 	if err != nil {
 		return fmt.Errorf("stream disk %s: %w", diskName, err)
 	}
 	defer os.Remove(socket)
 
-	runtime.LockOSThread() // Pdeathsig fires when the thread that has started QEMU exits
-	defer runtime.UnlockOSThread()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	var stderr bytes.Buffer
-	qemu := exec.CommandContext(ctx, s.QEMU, "-nodefaults", "-no-user-config", "-display", "none", "-machine", "none", "-sandbox", seccompOptions,
-		"-chardev", "socket,id=qmp,fd=3,server=on,wait=off", "-qmp", "chardev:qmp", "-blockdev", string(image))
-	qemu.ExtraFiles, qemu.Stderr, qemu.SysProcAttr = []*os.File{listener}, &stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	qemu.Cancel, qemu.WaitDelay = func() error { return qemu.Process.Signal(syscall.SIGTERM) }, offlineStreamExitTimeout
-	err = qemu.Start()
+	qemu, err := sandbox.Tool{
+		Program: s.QEMU,
+		Args: []string{"-nodefaults", "-no-user-config", "-display", "none", "-machine", "none", "-sandbox", seccompOptions,
+			"-chardev", "socket,id=qmp,fd=3,server=on,wait=off", "-qmp", "chardev:qmp", "-blockdev", string(image)},
+		Access: sandbox.Access{Write: []string{path}, Inherited: []*os.File{listener}, Sockets: []string{s.Layout.InstantRestoreNBDSocket()}},
+		Stderr: &stderr, StopTimeout: offlineStreamExitTimeout,
+	}.Start(ctx)
 	if _ = listener.Close(); err != nil {
 		return fmt.Errorf("stream disk %s: %w", diskName, err)
 	}
 	defer func() {
 		stop()
-		if _ = qemu.Wait(); err != nil && qemu.ProcessState.ExitCode() > 0 { // a stream that has succeeded is durable already
+		var exit *exec.ExitError
+		if errors.As(qemu.Wait(), &exit) && err != nil && exit.ExitCode() > 0 { // a stream that has succeeded is durable already
 			err = fmt.Errorf("stream disk %s: %s", diskName, strings.TrimSpace(stderr.String()))
 		}
 	}()
@@ -76,21 +74,4 @@ func (s OfflineStream) StreamFromBacking(ctx context.Context, diskName, path str
 	}
 	defer monitor.Close()
 	return BlockDevice{Monitor: monitor, Name: diskName}.StreamFromBacking(ctx, progress)
-}
-
-// listenForChild returns a listening socket for a child process, so that its client need not wait for the child to listen.
-func listenForChild(path string) (*os.File, error) {
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
-	}
-	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: path})
-	if err != nil {
-		return nil, err
-	}
-	listener.SetUnlinkOnClose(false)
-	defer listener.Close()
-	if err := os.Chmod(path, 0o600); err != nil {
-		return nil, err
-	}
-	return listener.File()
 }

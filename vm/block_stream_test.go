@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"vmctl/vm/disk"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/sandbox"
 )
 
 func runImageTool(t *testing.T, args ...string) string {
@@ -53,6 +55,8 @@ func TestStreamOnAFailingDrive(t *testing.T) {
 
 // No guest flushes the image during an offline stream. A crash must still not cost all that has been copied.
 func TestOfflineStreamStoresItsProgress(t *testing.T) {
+	qemu, _ := exec.LookPath("qemu-system-x86_64")
+	defer sandbox.SetPolicy(sandbox.Policy{Disabled: qemu == os.Getenv("VMCTL_NEWER_QEMU")})() // its wrapper needs root
 	stream := OfflineStream{QEMU: "qemu-system-x86_64", Layout: Layout{Runtime: t.TempDir()}, Log: slog.New(slog.DiscardHandler)}
 	base, image, socket := filepath.Join(stream.Layout.Runtime, "base"), filepath.Join(stream.Layout.Runtime, "image"), stream.Layout.InstantRestoreNBDSocket()
 	runImageTool(t, "truncate", "-s", "100G", base)

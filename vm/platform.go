@@ -10,13 +10,14 @@ import (
 	"time"
 
 	"github.com/cilium/ebpf"
-	"vmctl/vm/disk"
 
+	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/host"
 	"vmctl/vm/hostdev"
 	"vmctl/vm/network"
 	"vmctl/vm/qmp"
+	"vmctl/vm/sandbox"
 	"vmctl/vm/specs"
 	"vmctl/vm/uffd"
 )
@@ -155,7 +156,7 @@ func jailFor(p Platform, r StartRequest) (*guard.Jail, error) {
 		Devices: []string{"/dev/net/tun"}, Faults: r.Options.Postcopy,
 	}
 	if program, err := filepath.EvalSymlinks(r.Host.QEMU); err == nil {
-		j.Visible = append(j.Visible, guard.JailPathsForProgram(program)...)
+		j.Visible = append(j.Visible, sandbox.PathsForProgram(program)...)
 	}
 	if s.Accel == specs.AccelKVM {
 		j.Devices = append(j.Devices, "/dev/kvm")

@@ -35,7 +35,7 @@ func prepareTPM(ctx context.Context, r StartRequest) error {
 	if err := disk.CheckSelfContained(file.Path, file.Format, r.Layout.InstantRestoreNBDSocket(), d.Name); err != nil {
 		return err
 	}
-	content, err := disk.QEMUImg{Path: r.Host.QEMUImg}.ReadContents(ctx, file.Path, file.Format, r.Layout.Runtime)
+	content, err := QEMUImgFor(r.Host, r.Layout).ReadContents(ctx, file.Path, file.Format, r.Layout.Runtime)
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"vmctl/node/pool"
+	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
@@ -146,7 +147,7 @@ func (g *Guest) checkMetadata(ctx context.Context, d specs.Disk) error {
 		return nil
 	}
 	used, _ := disk.AllocatedBytes(file.Path) // a spec need not have a size
-	err := disk.QEMUImg{Path: g.host.Host.QEMUImg}.CheckQcow2(ctx, file.Path, max(used, int64(d.Size)))
+	err := vm.QEMUImgFor(g.host.Host, g.Layout).CheckQcow2(ctx, file.Path, max(used, int64(d.Size)))
 	if err == nil {
 		g.intactImages.Store(d.Name, token)
 	}

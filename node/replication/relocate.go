@@ -163,7 +163,7 @@ func (s *DiskRelocator) startLive(ctx context.Context, m *state.Machine, r DiskR
 }
 
 // isMostlyHoles reports whether QEMU's mirror job would spend about as long on a disk's holes as on
-// its data. The job is otherwise the better way to copy, because it runs in QEMU's sandbox.
+// its data.
 func isMostlyHoles(size, allocated int64) bool { return size > 8*allocated+1<<30 }
 
 // recordDestination records the destination file as unused, so that it is deleted after a crash,
@@ -184,7 +184,7 @@ func (s *DiskRelocator) createOptions(r DiskRelocation, path string) disk.Create
 
 // create creates the destination file, which recordDestination must have recorded.
 func (s *DiskRelocator) create(ctx context.Context, r DiskRelocation, options disk.CreateOptions) error {
-	err := disk.QEMUImg{Path: s.primary.host.Runner.Host.QEMUImg}.Create(ctx, options)
+	err := s.primary.qemuImg().Create(ctx, options)
 	if err != nil || !r.ToUserFile {
 		return err
 	}

@@ -95,7 +95,7 @@ func (s *Primary) readTPMDisk(ctx context.Context, d specs.Disk) ([]byte, error)
 	return s.qemuImg().ReadContents(ctx, file.Path, file.Format, s.guest.Layout.Runtime)
 }
 
-func (s *Primary) qemuImg() disk.QEMUImg { return disk.QEMUImg{Path: s.host.Runner.Host.QEMUImg} }
+func (s *Primary) qemuImg() disk.QEMUImg { return vm.QEMUImgFor(s.host.Runner.Host, s.guest.Layout) }
 
 func (s *Primary) reportUnsavedTPM(err error) {
 	name := s.guest.Name()

@@ -128,7 +128,7 @@ func (r *Runner) RemoveReplicationFiles(g *state.Guest) {
 }
 
 // CheckDiskBackingFilesAllowed verifies that a disk image refers to no file that the guest's
-// sandbox hides. A tool that opens the image as root would otherwise follow such a reference.
+// sandbox hides. A tool's own sandbox does not know the disks of other guests.
 func (r *Runner) CheckDiskBackingFilesAllowed(g *state.Guest, d specs.Disk) (err error) {
 	switch file := g.DiskFile(d); {
 	case !r.Platform.Jail:

@@ -69,49 +69,12 @@ func newDecompressor(ctx context.Context, r io.Reader, compression string) (io.R
 
 // unxz decompresses r with the xz program, under a memory limit.
 func unxz(ctx context.Context, r io.Reader) (io.ReadCloser, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	command := exec.CommandContext(ctx, "xz", "--decompress", "--stdout", "--memlimit-decompress=512MiB")
-	command.Stdin = r
-	var stderr bytes.Buffer
-	command.Stderr = &stderr
-	out, err := command.StdoutPipe()
-	if err == nil {
-		err = command.Start()
-	}
+	plain, err := disk.DecompressXZ(ctx, r, 512<<20)
 	if errors.Is(err, exec.ErrNotFound) {
 		err = fmt.Errorf("%w: it is compressed with xz, which is not installed: install xz-utils, or unpack it first", ErrInvalidImportSource)
 	}
-	if err != nil {
-		cancel()
-		return nil, err
-	}
-	var readErr error // sticky read error
-	read := readerFunc(func(p []byte) (int, error) {
-		if readErr != nil {
-			return 0, readErr
-		}
-		n, err := out.Read(p)
-		if err != nil {
-			if readErr = err; errors.Is(err, io.EOF) {
-				if waitErr := command.Wait(); waitErr != nil {
-					readErr = fmt.Errorf("xz: %w: %.200s", waitErr, stderr.String())
-				}
-			}
-		}
-		return n, readErr
-	})
-	return readCloser{read, func() error {
-		cancel()
-		if readErr == nil || !errors.Is(readErr, io.EOF) && command.ProcessState == nil {
-			_ = command.Wait() // the output was not read to the end
-		}
-		return nil
-	}}, nil
+	return plain, err
 }
-
-type readerFunc func([]byte) (int, error)
-
-func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 
 // OpenDecompressed opens a file for reading, and decompresses it if it is compressed.
 func OpenDecompressed(ctx context.Context, filename string) (io.ReadCloser, error) {

@@ -16,7 +16,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"golang.org/x/sys/unix"
+	"vmctl/vm/sandbox"
 )
 
 // errDamaged means that an image refers to data that the file does not have.
@@ -26,7 +26,7 @@ var errDamaged = errors.New("it is damaged or incomplete: copy or download it ag
 // check.
 const exitCheckUnsupported = 63
 
-// UntrustedImageConverter runs qemu-img on untrusted images, with limits on its memory. The zero value finds
+// UntrustedImageConverter runs qemu-img on untrusted images, in the sandbox and with limits on its memory. The zero value finds
 // qemu-img in $PATH.
 type UntrustedImageConverter struct {
 	Path string // path of the program; empty means "qemu-img"
@@ -63,10 +63,10 @@ func scanContext(ctx context.Context, size int64) (context.Context, context.Canc
 // filename of the source image.
 const sourceArgument = "SOURCE"
 
-// runLimited runs qemu-img with a memory limit on the untrusted image s, which may be nil. The
-// process is killed when ctx is done.
-func (t UntrustedImageConverter) runLimited(ctx context.Context, s *SourceImage, stdout io.Writer, args ...string) (code int, err error) {
-	g, memoryLimit := &graph{}, uint64(maxMemory)
+// runLimited runs qemu-img with a memory limit on the untrusted image s, which may be nil. access lists
+// what it needs besides. The process is killed when ctx is done.
+func (t UntrustedImageConverter) runLimited(ctx context.Context, s *SourceImage, access sandbox.Access, stdout io.Writer, args ...string) (code int, err error) {
+	g, memoryLimit := &graph{}, int64(maxMemory)
 	if s != nil {
 		if g, err = openGraph(*s); err != nil {
 			return -1, err
@@ -80,32 +80,16 @@ func (t UntrustedImageConverter) runLimited(ctx context.Context, s *SourceImage,
 	if opensRBD(args[len(args)-1]) { // librbd starts dozens of threads
 		memoryLimit += maxMemory
 	}
-	program := t.Path
-	if program == "" {
-		program = "qemu-img"
-	}
 	var stderr bytes.Buffer
-	command := exec.CommandContext(ctx, program, args...)
-	command.Stdout, command.Stderr = stdout, &stderr
-	command.ExtraFiles = g.files
-	command.Env = []string{"LC_ALL=C", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "MALLOC_ARENA_MAX=2"}
-	command.WaitDelay = 2 * time.Second
-	if err := command.Start(); err != nil {
-		return -1, fmt.Errorf("qemu-img %s: %w", args[0], err)
+	access.Inherited, access.Read = g.files, slices.Concat(access.Read, g.named)
+	tool := sandbox.Tool{Program: cmp.Or(t.Path, "qemu-img"), Args: args, Access: access, Stdout: stdout, Stderr: &stderr, MaxMemory: memoryLimit}
+	if args[0] == "info" {
+		tool.MaxCPUTime = openTimeout
 	}
-	limitErr := unix.Prlimit(command.Process.Pid, unix.RLIMIT_AS, &unix.Rlimit{Cur: memoryLimit, Max: memoryLimit}, nil)
-	if errors.Is(limitErr, unix.ESRCH) { // the process has already exited
-		limitErr = nil
-	}
-	if limitErr != nil {
-		_ = command.Process.Kill()
-	}
-	err = command.Wait()
+	err = tool.Run(ctx)
 	switch {
 	case ctx.Err() != nil:
 		return -1, fmt.Errorf("qemu-img %s: %w", args[0], context.Cause(ctx))
-	case limitErr != nil:
-		return -1, fmt.Errorf("limit the memory of qemu-img: %w", limitErr)
 	case err == nil:
 		return 0, nil
 	}
@@ -208,7 +192,7 @@ func (t UntrustedImageConverter) checkLayer(ctx context.Context, s SourceImage) 
 // runJSON runs qemu-img and decodes its JSON output, which qemu-img may also print when it fails.
 func (t UntrustedImageConverter) runJSON(ctx context.Context, s SourceImage, result any, args ...string) (code int, err error) {
 	var out bytes.Buffer
-	code, err = t.runLimited(ctx, &s, &out, args...)
+	code, err = t.runLimited(ctx, &s, sandbox.Access{}, &out, args...)
 	if json.Unmarshal(out.Bytes(), result) == nil {
 		err = nil
 	} else if err == nil {
@@ -234,10 +218,14 @@ func (t UntrustedImageConverter) CopyToRaw(ctx context.Context, s SourceImage, t
 // Convert copies an image that QEMU can read to a blank disk that is large enough. It stops before
 // the file system is full, whatever size the image claims to have.
 func (t UntrustedImageConverter) Convert(ctx context.Context, s SourceImage, targetPath, targetFormat string, onProgress func(fraction float64)) error {
+	access, err := QEMUImg{}.accessFor(ctx, fills(targetPath))
+	if err != nil {
+		return err
+	}
 	return withFreeSpaceReserve(ctx, filepath.Dir(targetPath), func(ctx context.Context) error {
 		windows, total := s.windows(ctx)
 		if len(windows) == 1 || !utf8.ValidString(targetPath) { // JSON cannot represent a path that is not UTF-8
-			return t.convert(ctx, s, qemuName(targetPath), targetFormat, onProgress)
+			return t.convert(ctx, s, access, qemuName(targetPath), targetFormat, onProgress)
 		}
 		done := int64(0)
 		for _, s.window = range windows {
@@ -245,7 +233,7 @@ func (t UntrustedImageConverter) Convert(ctx context.Context, s SourceImage, tar
 			target, _ := json.Marshal(s.window.options(node)) // strings and numbers cannot fail to marshal
 			length := cmp.Or(s.window.length, total-done)
 			report := func(fraction float64) { onProgress((float64(done) + fraction*float64(length)) / float64(total)) }
-			if err := t.convert(ctx, s, "json:"+string(target), "raw", report); err != nil {
+			if err := t.convert(ctx, s, access, "json:"+string(target), "raw", report); err != nil {
 				return err
 			}
 			done += length
@@ -254,12 +242,12 @@ func (t UntrustedImageConverter) Convert(ctx context.Context, s SourceImage, tar
 	})
 }
 
-func (t UntrustedImageConverter) convert(ctx context.Context, s SourceImage, target, format string, onProgress func(fraction float64)) error {
+func (t UntrustedImageConverter) convert(ctx context.Context, s SourceImage, access sandbox.Access, target, format string, onProgress func(float64)) error {
 	cache := "unsafe" // the caller syncs a file
 	if opensRBD(target) {
 		cache = "none"
 	}
-	_, err := t.runLimited(ctx, &s, &progressParser{onProgress: onProgress},
+	_, err := t.runLimited(ctx, &s, access, &progressParser{onProgress: onProgress},
 		"convert", "-p", "-n", "-t", cache, "--target-is-zero", "-O", format, sourceArgument, target)
 	return err
 }
@@ -296,6 +284,7 @@ func (t UntrustedImageConverter) CopyFromNBD(ctx context.Context, socket, target
 	if err != nil {
 		return err
 	}
-	_, err = t.runLimited(ctx, nil, &progressParser{onProgress: onProgress}, "convert", "-p", "-O", targetFormat, "json:"+string(name), targetPath)
+	access := sandbox.Access{Write: []string{targetPath}, Sockets: []string{socket}}
+	_, err = t.runLimited(ctx, nil, access, &progressParser{onProgress: onProgress}, "convert", "-p", "-O", targetFormat, "json:"+string(name), targetPath)
 	return err
 }

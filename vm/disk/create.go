@@ -6,12 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/sandbox"
 )
 
 // CreateOptions describes a disk to create.
@@ -144,7 +145,7 @@ func (t QEMUImg) createBlank(ctx context.Context, r CreateOptions, file *os.File
 		if r.Preallocate {
 			preallocation = "falloc"
 		}
-		_, _, err := t.run(ctx, "create", "-q", "-f", "qcow2", "-o", "preallocation="+preallocation,
+		_, _, err := t.run(ctx, []diskUse{fills(file.Name())}, "create", "-q", "-f", "qcow2", "-o", "preallocation="+preallocation,
 			file.Name(), strconv.FormatInt(r.Size, 10))
 		return err
 	}
@@ -184,7 +185,7 @@ func (t QEMUImg) copyImage(ctx context.Context, r CreateOptions, file *os.File) 
 	if r.Preallocate {
 		args = append(args, "-o", "preallocation=falloc")
 	}
-	if _, _, err := t.run(ctx, append(args, qemuName(r.Image), file.Name())...); err != nil {
+	if _, _, err := t.run(ctx, []diskUse{reads(r.Image, r.ImageFormat), fills(file.Name())}, append(args, qemuName(r.Image), file.Name())...); err != nil {
 		return err
 	}
 	if r.Size <= source.VirtualSize {
@@ -193,7 +194,7 @@ func (t QEMUImg) copyImage(ctx context.Context, r CreateOptions, file *os.File) 
 	if r.Format == "raw" {
 		return resizeRaw(r, file)
 	}
-	return t.grow(ctx, file.Name(), r.Format, r.Size, r.Preallocate)
+	return t.grow(ctx, fills(file.Name()), r.Format, r.Size, r.Preallocate)
 }
 
 // renameNoReplace renames a file, and returns errExists if the new name is taken.
@@ -226,7 +227,7 @@ func (t QEMUImg) ReadContents(ctx context.Context, path, format, scratchDir stri
 		return os.ReadFile(path)
 	}
 	raw := filepath.Join(scratchDir, "content.raw")
-	if _, _, err := t.run(ctx, "convert", "-U", "-f", format, "-O", "raw", path, raw); err != nil {
+	if _, _, err := t.run(ctx, []diskUse{reads(path, format), fills(raw)}, "convert", "-U", "-f", format, "-O", "raw", path, raw); err != nil {
 		return nil, fmt.Errorf("read disk %s: %w", path, err)
 	}
 	content, err := os.ReadFile(raw)
@@ -238,11 +239,21 @@ func (t QEMUImg) WriteContents(ctx context.Context, path, format string, offset 
 	if err := checkFormat(format); err != nil {
 		return fmt.Errorf("write to disk %s: %w", path, err)
 	}
-	write := fmt.Sprintf("write -q -s /dev/stdin %d %d", offset, len(data))
-	command := exec.CommandContext(ctx, t.qemuIO(), "-f", format, "-c", write, "-c", "flush", qemuName(path))
-	command.Stdin = bytes.NewReader(data)
-	if out, err := command.CombinedOutput(); err != nil {
-		return fmt.Errorf("write to disk %s: qemu-io: %w: %s", path, err, bytes.TrimSpace(out))
+	access, err := t.accessFor(ctx, writes(path, format))
+	if err != nil {
+		return fmt.Errorf("write to disk %s: %w", path, err)
+	}
+	source, err := memoryFile("data", data)
+	if err != nil {
+		return fmt.Errorf("write to disk %s: %w", path, err)
+	}
+	defer source.Close()
+	access.Inherited = []*os.File{source}
+	write := fmt.Sprintf("write -q -s %s %d %d", sandbox.InheritedPath(0), offset, len(data))
+	args := []string{"-f", format, "-c", write, "-c", "flush", qemuName(path)}
+	var out bytes.Buffer
+	if err := (sandbox.Tool{Program: t.sibling("qemu-io"), Args: args, Access: access, Stdout: &out, Stderr: &out}).Run(ctx); err != nil {
+		return fmt.Errorf("write to disk %s: qemu-io: %w: %s", path, err, bytes.TrimSpace(out.Bytes()))
 	}
 	return nil
 }

@@ -10,9 +10,8 @@ import (
 	"strings"
 )
 
-// A guest's QEMU can write any filename into the header of its qcow2 image, and qemu-img, running
-// as root, would open that file. This file therefore parses headers itself, without opening the
-// files they refer to.
+// A guest's QEMU can write any filename into the header of its qcow2 image. This file therefore parses
+// headers itself, and checks each file before a sandbox gets access to it.
 
 // maxBackingFiles limits the length of a backing chain, which also stops loops.
 const maxBackingFiles = 32

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -16,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/store/mounts"
+	"vmctl/vm/sandbox"
 )
 
 var (
@@ -139,9 +139,12 @@ func deviceUsers(sysfsDir string) (users []string) {
 // describeContents returns a human-readable summary of what is on a disk.
 func describeContents(ctx context.Context, path, sysfsDir string) (lines []string) {
 	probe := func(path string) string {
-		out, _ := exec.CommandContext(ctx, "blkid", "-p", "-o", "export", path).Output() // exits with 2 if nothing is recognized
+		var out strings.Builder
+		access := sandbox.Access{Read: []string{path}, Generated: map[string][]byte{path: nil}} // blkid opens only what it can stat
+		blkid := sandbox.Tool{Program: "blkid", Args: []string{"-p", "-o", "export", path}, Access: access, Stdout: &out}
+		_ = blkid.Run(ctx) // exits with 2 if nothing is recognized
 		values := map[string]string{}
-		for line := range strings.Lines(string(out)) {
+		for line := range strings.Lines(out.String()) {
 			key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
 			values[key] = value
 		}

@@ -52,7 +52,7 @@ func TestCreate(t *testing.T) {
 	base, overlay := filepath.Join(source, "base,x:1.raw"), filepath.Join(source, "overlay.qcow2")
 	content := []byte("the beginning of a disk")
 	writeSizedFile(t, base, content, mib)
-	qemuImg(t, "create", "-q", "-f", "qcow2", "-F", "raw", "-b", "file:"+base, overlay)
+	qemuImg(t, "create", "-q", "-f", "qcow2", "-F", "raw", "-b", base, overlay)
 	tests := map[string]struct {
 		request CreateOptions
 		size    int64
@@ -144,8 +144,8 @@ func TestCreateCanceled(t *testing.T) {
 	image := filepath.Join(dir, "image")
 	writeSizedFile(t, image, []byte("x"), mib)
 	slow := filepath.Join(t.TempDir(), "qemu-img")
-	script := "#!/bin/sh\n[ $1 = info ] && exec /usr/bin/qemu-img \"$@\"\nfor f; do :; done\necho partial > \"$f\"\necho > " + slow + ".begun\nexec sleep 600\n"
-	if err := os.WriteFile(slow, []byte(script), 0o700); err != nil {
+	script := "#!/bin/sh\n[ $1 = info ] && exec /usr/bin/qemu-img \"$@\"\nfor f; do :; done\necho partial > \"$f\"\nexec sleep 600\n"
+	if err := os.WriteFile(slow, []byte(script), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -153,10 +153,7 @@ func TestCreateCanceled(t *testing.T) {
 	go func() {
 		done <- QEMUImg{Path: slow}.Create(ctx, CreateOptions{Path: dir + "/new", Format: "raw", Image: image, ImageFormat: "raw"})
 	}()
-	for {
-		if _, err := os.Stat(slow + ".begun"); err == nil {
-			break
-		}
+	for BytesAllocatedDuringCreate(dir+"/new") == 0 {
 		select {
 		case err := <-done:
 			t.Fatal(err)

@@ -1,6 +1,6 @@
 // Package disk creates, inspects, copies, grows and downloads disk image files, mostly with
 // qemu-img. It works on paths and knows nothing about guests, specs or the layout of the state
-// directory.
+// directory. Every program that parses an image runs as a sandbox.Tool.
 //
 // # Creating disks
 //

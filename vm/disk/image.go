@@ -52,7 +52,7 @@ func inspect(ctx context.Context, tool QEMUImg, path string) (Image, error) {
 	if err := rejectImportOnlyFormats(source); err != nil {
 		return Image{}, err
 	}
-	found, err := UntrustedImageConverter(tool).CheckAndMeasure(ctx, source)
+	found, err := UntrustedImageConverter{Path: tool.Path}.CheckAndMeasure(ctx, source)
 	if err != nil {
 		return Image{}, err
 	}
@@ -82,7 +82,7 @@ func (i Image) CopyTo(ctx context.Context, tool QEMUImg, options CreateOptions) 
 	}
 	options.Size = max(options.Size, i.Size)
 	options.WriteContents = func(ctx context.Context, path string) error {
-		return UntrustedImageConverter(tool).Convert(ctx, i.source, path, options.Format, func(float64) {})
+		return UntrustedImageConverter{Path: tool.Path}.Convert(ctx, i.source, path, options.Format, func(float64) {})
 	}
 	return tool.Create(ctx, options)
 }

@@ -39,7 +39,7 @@ func (t QEMUImg) InfoWithFormat(ctx context.Context, path, format string) (Info,
 	if format != "" {
 		args = append(args, "-f", format)
 	}
-	output, _, err := t.run(ctx, args...)
+	output, _, err := t.run(ctx, []diskUse{{path: path, format: format, headerOnly: true}}, args...)
 	if err != nil && ctx.Err() == nil && isTruncatedError(err) {
 		first, _, _ := strings.Cut(err.Error(), "\n")
 		return Info{}, fmt.Errorf("inspect %s: %w (%s)", path, errIncomplete, first)
@@ -71,14 +71,14 @@ var ErrDamaged = errors.New("the image is damaged")
 func (t QEMUImg) CheckQcow2(ctx context.Context, path string, size int64) error {
 	ctx, cancel := scanContext(ctx, size)
 	defer cancel()
-	_, code, err := t.run(ctx, "check", "-U", "-f", "qcow2", qemuName(path))
+	_, code, err := t.run(ctx, []diskUse{reads(path, "qcow2")}, "check", "-U", "-f", "qcow2", qemuName(path))
 	if code > 0 && hasOnlyRefcountErrors(err) {
 		if info, err := t.InfoWithFormat(ctx, path, "qcow2"); err == nil && info.Dirty && !info.Corrupt {
 			return nil // with lazy_refcounts, QEMU rebuilds them when it opens the image
 		}
 	}
 	if code > 0 && code != exitCheckLeaks { // only now take the lock, which keeps the user's tools out
-		_, code, err = t.run(ctx, "check", "-f", "qcow2", qemuName(path))
+		_, code, err = t.run(ctx, []diskUse{reads(path, "qcow2")}, "check", "-f", "qcow2", qemuName(path))
 	}
 	if err == nil || code == exitCheckLeaks {
 		return nil
@@ -151,13 +151,14 @@ func (t QEMUImg) Grow(ctx context.Context, path, format string, size int64, prea
 	case size == info.VirtualSize:
 		return nil
 	}
-	if err := t.grow(ctx, path, format, size, preallocate); err != nil {
+	if err := t.grow(ctx, writes(path, format), format, size, preallocate); err != nil {
 		return fmt.Errorf("grow %s: %w", path, err)
 	}
 	return Sync(path)
 }
 
-func (t QEMUImg) grow(ctx context.Context, path, format string, size int64, preallocate bool) error {
+func (t QEMUImg) grow(ctx context.Context, use diskUse, format string, size int64, preallocate bool) error {
+	path := use.path
 	if store := storeOf(path); store != nil {
 		return store.grow(ctx, path, size)
 	}
@@ -165,7 +166,7 @@ func (t QEMUImg) grow(ctx context.Context, path, format string, size int64, prea
 	if preallocate {
 		args = append(args, "--preallocation=falloc")
 	}
-	_, _, err := t.run(ctx, append(args, path, strconv.FormatInt(size, 10))...)
+	_, _, err := t.run(ctx, []diskUse{use}, append(args, path, strconv.FormatInt(size, 10))...)
 	return err
 }
 

@@ -113,42 +113,9 @@ func readBlock(from io.Reader, block []byte) (n int, err error) {
 
 // openXZ decompresses a file with the xz program.
 func openXZ(ctx context.Context, file *os.File) (io.ReadCloser, error) {
-	program, err := exec.LookPath("xz")
-	if err != nil {
-		return nil, fmt.Errorf("%w: install package xz-utils", err)
+	content, err := DecompressXZ(ctx, file, 1<<30)
+	if errors.Is(err, exec.ErrNotFound) {
+		err = fmt.Errorf("%w: install package xz-utils", err)
 	}
-	cmd := exec.CommandContext(ctx, program, "--decompress", "--stdout", "--memlimit-decompress=1GiB")
-	var stderr bytes.Buffer
-	cmd.Stdin, cmd.Stderr = file, &stderr
-	out, err := cmd.StdoutPipe()
-	if err == nil {
-		err = cmd.Start()
-	}
-	if err != nil {
-		return nil, err
-	}
-	return &xzReader{ReadCloser: out, cmd: cmd, stderr: &stderr}, nil
-}
-
-type xzReader struct {
-	io.ReadCloser
-	cmd    *exec.Cmd
-	stderr *bytes.Buffer
-	// drained is set once all output has been read. If the pipe is closed earlier, xz dies of
-	// SIGPIPE, which is not worth reporting.
-	drained bool
-}
-
-func (x *xzReader) Read(p []byte) (int, error) {
-	n, err := x.ReadCloser.Read(p)
-	x.drained = err != nil
-	return n, err
-}
-
-func (x *xzReader) Close() error {
-	_ = x.ReadCloser.Close() // close the pipe, or xz would block forever on unread output
-	if err := x.cmd.Wait(); err != nil && x.drained {
-		return fmt.Errorf("xz: %w: %s", err, strings.TrimSpace(x.stderr.String()))
-	}
-	return nil
+	return content, err
 }

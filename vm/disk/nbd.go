@@ -4,13 +4,12 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
-	"os/exec"
-	"path/filepath"
-	"runtime"
+	"os"
 	"strings"
-	"syscall"
-	"time"
+
+	"vmctl/vm/sandbox"
 )
 
 // ServeNBD exports an idle image read-only on a Unix socket with qemu-nbd, to the first client that
@@ -21,9 +20,9 @@ func (t QEMUImg) ServeNBD(ctx context.Context, path, format, socket string, allo
 	if err := checkFormat(format); err != nil {
 		return nil, fmt.Errorf("export %s over NBD: %w", path, err)
 	}
-	program := "qemu-nbd" // installed next to qemu-img
-	if t.Path != "" {
-		program = filepath.Join(filepath.Dir(t.Path), program)
+	access, err := t.accessFor(ctx, reads(path, format))
+	if err != nil {
+		return nil, fmt.Errorf("export %s over NBD: %w", path, err)
 	}
 	var stderr bytes.Buffer
 	image := []string{"--format=" + format, qemuName(path)}
@@ -32,28 +31,26 @@ func (t QEMUImg) ServeNBD(ctx context.Context, path, format, socket string, allo
 		options := fmt.Sprintf("driver=%s,file.driver=%s,file.locking=off,file.filename=%s", format, ProtocolNode(path)["driver"], escaped)
 		image = []string{"--image-opts", options}
 	}
-	command := exec.CommandContext(ctx, program, append([]string{"--read-only", "--socket=" + socket}, image...)...)
-	command.Stderr = &stderr
-	command.Env = []string{"LC_ALL=C", "PATH=/usr/sbin:/usr/bin:/sbin:/bin"}
-	command.WaitDelay = 2 * time.Second
-	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	started, done := make(chan error), make(chan error, 1)
-	go func() {
-		// Pdeathsig fires when the thread that started the child exits, so keep that thread alive.
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		err := command.Start()
-		if started <- err; err != nil {
-			return
-		}
-		if err := command.Wait(); err != nil {
-			done <- fmt.Errorf("export %s over NBD: qemu-nbd: %w: %s", path, err, strings.TrimSpace(stderr.String()))
-		}
-		close(done)
-	}()
-	if err := <-started; err != nil {
+	listener, err := sandbox.Listen(socket)
+	if err != nil {
 		return nil, fmt.Errorf("export %s over NBD: %w", path, err)
 	}
+	defer listener.Close()
+	access.Inherited = []*os.File{listener}
+	server, err := sandbox.Tool{
+		Program: t.sibling("qemu-nbd"), Args: append([]string{"--read-only"}, image...), Access: access, Stderr: &stderr, SocketActivation: true,
+	}.Start(ctx)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("export %s over NBD: %w", path, err), os.Remove(socket))
+	}
+	done := make(chan error, 1)
+	go func() {
+		defer close(done)
+		err := server.Wait()
+		if _ = os.Remove(socket); err != nil {
+			done <- fmt.Errorf("export %s over NBD: qemu-nbd: %w: %s", path, err, strings.TrimSpace(stderr.String()))
+		}
+	}()
 	return done, nil
 }
 
@@ -68,7 +65,7 @@ const (
 // SetNBDBacking makes an NBD export the backing file of a new, empty qcow2 image. The server does
 // not have to be running yet.
 func (t QEMUImg) SetNBDBacking(ctx context.Context, path, socket, export string) error {
-	if _, _, err := t.run(ctx, "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", nbdBackingName(socket, export), path); err != nil {
+	if _, _, err := t.run(ctx, []diskUse{fills(path)}, "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", nbdBackingName(socket, export), path); err != nil {
 		return fmt.Errorf("set an NBD export as the backing file of %s: %w", path, err)
 	}
 	return Sync(path)
@@ -80,6 +77,12 @@ func nbdBackingName(socket, export string) string {
 		"server": map[string]string{"type": "unix", "path": socket},
 	}})
 	return "json:" + string(name)
+}
+
+// isNBDBacking reports whether name is the nbdBackingName of any export at socket.
+func isNBDBacking(name, socket string) bool {
+	var node struct{ File struct{ Export string } }
+	return json.Unmarshal([]byte(strings.TrimPrefix(name, "json:")), &node) == nil && name == nbdBackingName(socket, node.File.Export)
 }
 
 // maxZeroWrite is the most bytes that one qemu-io write command may zero.
@@ -99,11 +102,14 @@ func (t QEMUImg) ZeroRanges(ctx context.Context, path string, ranges [][2]int64)
 			fmt.Fprintf(&commands, "write -z -q %d %d\n", at, min(maxZeroWrite, end-at))
 		}
 	}
-	command := exec.CommandContext(ctx, t.qemuIO(), "json:"+string(file))
-	command.Stdin = &commands
+	var out bytes.Buffer
+	err = sandbox.Tool{
+		Program: t.sibling("qemu-io"), Args: []string{"json:" + string(file)}, Access: sandbox.Access{Write: []string{path}},
+		Stdin: &commands, Stdout: &out, Stderr: &out,
+	}.Run(ctx)
 	// qemu-io exits with status 0 even if a command fails.
-	if out, err := command.CombinedOutput(); err != nil || strings.Contains(strings.ReplaceAll(string(out), "qemu-io> ", ""), "failed") {
-		return fmt.Errorf("zero ranges of %s: %w: %s", path, err, out)
+	if err != nil || strings.Contains(strings.ReplaceAll(out.String(), "qemu-io> ", ""), "failed") {
+		return fmt.Errorf("zero ranges of %s: %w: %s", path, err, &out)
 	}
 	return Sync(path)
 }

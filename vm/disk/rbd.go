@@ -98,7 +98,7 @@ func (p RBDPool) WriteMarker(ctx context.Context, id string) error {
 
 // CheckRBDDriver returns an error if QEMU on this host cannot open RBD images.
 func (t QEMUImg) CheckRBDDriver(ctx context.Context) error {
-	_, _, err := t.run(ctx, "info", "--image-opts", "driver=rbd") // fails in any case, for lack of an image
+	_, _, err := t.run(ctx, nil, "info", "--image-opts", "driver=rbd") // fails in any case, for lack of an image
 	if err != nil && !strings.Contains(err.Error(), "is missing") {
 		return fmt.Errorf("QEMU lacks its RBD driver; install the package qemu-block-extra or qemu-kvm-block-rbd (%w)", err)
 	}

@@ -7,10 +7,11 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/sandbox"
 )
 
 // SourceImageFile is a regular file on this host, or a member stored at an offset in an archive.
@@ -135,6 +136,7 @@ type graph struct {
 	name  string
 	files []*os.File
 	paths []string // paths of files, for error messages
+	named []string // extents that qemu-img opens by path
 }
 
 func openGraph(s SourceImage) (*graph, error) {
@@ -155,19 +157,16 @@ func (g *graph) close() {
 	}
 }
 
-// inheritedName returns the path under which qemu-img sees graph.files[i].
-func inheritedName(i int) string { return "/proc/self/fd/" + strconv.Itoa(3+i) }
-
 func (g *graph) inherit(file *os.File, path string) string {
 	g.files, g.paths = append(g.files, file), append(g.paths, path)
-	return inheritedName(len(g.files) - 1)
+	return sandbox.InheritedPath(len(g.files) - 1)
 }
 
 // restorePaths replaces the /proc/self/fd names in a qemu-img message with the real paths.
 func (g *graph) restorePaths(message string) string {
 	var pairs []string
 	for i := len(g.paths) - 1; i >= 0; i-- { // replace fd 30 before fd 3
-		pairs = append(pairs, inheritedName(i), g.paths[i])
+		pairs = append(pairs, sandbox.InheritedPath(i), g.paths[i])
 	}
 	return strings.NewReplacer(pairs...).Replace(message)
 }
@@ -219,6 +218,8 @@ func (g *graph) descriptor(extents []VMDKExtent) (*os.File, error) {
 				return nil, err
 			}
 			name = g.inherit(file, e.Path)
+		} else {
+			g.named = append(g.named, name)
 		}
 		text = fmt.Appendf(text, "RW %d %s \"%s\"", e.Sectors, e.Type, name)
 		if e.Type == "FLAT" {
@@ -229,13 +230,5 @@ func (g *graph) descriptor(extents []VMDKExtent) (*os.File, error) {
 	if len(text) >= 1<<20 { // QEMU would ignore the rest
 		return nil, errors.New("the VMDK has too many extents")
 	}
-	fd, err := unix.MemfdCreate("descriptor.vmdk", unix.MFD_CLOEXEC)
-	if err != nil {
-		return nil, fmt.Errorf("create a VMDK descriptor: %w", err)
-	}
-	file := os.NewFile(uintptr(fd), "descriptor.vmdk")
-	if _, err := file.Write(text); err != nil {
-		return nil, errors.Join(err, file.Close())
-	}
-	return file, nil
+	return memoryFile("descriptor.vmdk", text)
 }

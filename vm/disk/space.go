@@ -185,7 +185,7 @@ func OneDirPerFileSystem(dirs []string) (first []string) {
 // files.
 func (t QEMUImg) MeasureCopyBytes(ctx context.Context, path string, info Info) (int64, error) {
 	// Measure a qcow2 copy, because for a raw copy qemu-img reports the full virtual size.
-	output, _, err := t.run(ctx, "measure", "-U", "--output=json", "-f", info.Format, "-O", "qcow2", "file:"+path)
+	output, _, err := t.run(ctx, []diskUse{reads(path, info.Format)}, "measure", "-U", "--output=json", "-f", info.Format, "-O", "qcow2", "file:"+path)
 	if err != nil {
 		return 0, fmt.Errorf("measure %s: %w", path, err)
 	}

@@ -2,13 +2,18 @@ package disk
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"time"
+
+	"golang.org/x/sys/unix"
+
+	"vmctl/vm/sandbox"
 )
 
 // Errors of operations on image files. Test for them with errors.Is.
@@ -26,24 +31,24 @@ var (
 	errFormat = errors.New("unknown disk format")
 )
 
-// QEMUImg runs qemu-img on trusted disks. The zero value finds qemu-img in $PATH.
+// QEMUImg runs qemu-img, qemu-io and qemu-nbd on the disks of guests, in the sandbox. The zero value finds them in $PATH.
 type QEMUImg struct {
 	Path string // path of the program; empty means "qemu-img"
+	// BackingSocket is the NBD server that a disk may have as its backing file, during an instant restore.
+	BackingSocket string
 }
 
 // run executes qemu-img, and kills it when ctx is done. It returns the exit code for subcommands
 // that give it a meaning; a nonzero code is also returned as an error.
-func (t QEMUImg) run(ctx context.Context, args ...string) (output []byte, code int, err error) {
-	program := t.Path
-	if program == "" {
-		program = "qemu-img"
-	}
+func (t QEMUImg) run(ctx context.Context, uses []diskUse, args ...string) (output []byte, code int, err error) {
 	var stdout, stderr bytes.Buffer
-	command := exec.CommandContext(ctx, program, args...)
-	command.Stdout, command.Stderr = &stdout, &stderr
-	command.Env = []string{"LC_ALL=C", "PATH=/usr/sbin:/usr/bin:/sbin:/bin"}
-	command.WaitDelay = 2 * time.Second
-	err = command.Run()
+	tool := sandbox.Tool{Program: cmp.Or(t.Path, "qemu-img"), Args: args, Stdout: &stdout, Stderr: &stderr}
+	if tool.Access, err = t.accessFor(ctx, uses...); err == nil {
+		if args[0] == "info" && !tool.Network { // an RBD image has no header to parse
+			tool.MaxMemory, tool.MaxCPUTime = maxMemory, openTimeout
+		}
+		err = tool.Run(ctx)
+	}
 	if ctx.Err() != nil {
 		return nil, -1, fmt.Errorf("qemu-img %s: %w", args[0], ctx.Err())
 	}
@@ -68,12 +73,20 @@ func (t QEMUImg) run(ctx context.Context, args ...string) (output []byte, code i
 	return stdout.Bytes(), code, fmt.Errorf("qemu-img %s: %w: %s", args[0], err, message)
 }
 
-// qemuIO returns the program qemu-io, which is installed next to qemu-img.
-func (t QEMUImg) qemuIO() string {
-	if strings.Contains(t.Path, "/") {
-		return filepath.Join(filepath.Dir(t.Path), "qemu-io")
+// sibling returns a program that is installed next to qemu-img.
+func (t QEMUImg) sibling(name string) string { return filepath.Join(filepath.Dir(t.Path), name) }
+
+// memoryFile returns a file with the given content that a tool can inherit.
+func memoryFile(name string, content []byte) (*os.File, error) {
+	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC)
+	if err != nil {
+		return nil, fmt.Errorf("create %s in memory: %w", name, err)
 	}
-	return "qemu-io"
+	file := os.NewFile(uintptr(fd), name)
+	if _, err := file.Write(content); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
 }
 
 func checkFormat(format string) error {

@@ -89,7 +89,7 @@ func (t QEMUImg) createVolume(ctx context.Context, store volumeStore, options Cr
 	}
 	return store.create(ctx, options.Path, options.Size, func(path string) (err error) {
 		if options.Image != "" {
-			_, _, err = t.run(ctx, "convert", "-q", "-U", "-n", "--target-is-zero", "-t", "none",
+			_, _, err = t.run(ctx, []diskUse{reads(options.Image, options.ImageFormat), fills(path)}, "convert", "-q", "-U", "-n", "--target-is-zero", "-t", "none",
 				"-f", options.ImageFormat, "-O", "raw", qemuName(options.Image), qemuName(path))
 		}
 		if err == nil && options.WriteContents != nil {

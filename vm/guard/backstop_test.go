@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"vmctl/vm/sandbox"
 )
 
 func TestKernelStopsTheGuestOfAHungGuard(t *testing.T) {
@@ -52,7 +54,7 @@ func TestGuardThatHungDuringARenewalDoesNotThaw(t *testing.T) {
 
 func TestCheckFindsForbiddenSystemCalls(t *testing.T) {
 	runtime.LockOSThread() // the filter ends with the thread
-	if err := errors.Join(CheckBackstop(), installSeccompFilter(true, false)); err != nil {
+	if err := errors.Join(CheckBackstop(), sandbox.InstallFilter(true, false)); err != nil {
 		t.Fatal(err)
 	}
 	if err := CheckBackstop(); !strings.Contains(fmt.Sprint(err), "pidfd_getfd") {

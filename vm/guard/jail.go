@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/sandbox"
 )
 
 // ErrJailUnsupported means that the host or a file system lacks what QEMU's sandbox needs.
@@ -100,7 +101,7 @@ func (j *Jail) StartProcess(attr *syscall.SysProcAttr, start func() error) (err 
 	if err := j.buildRoot(); err != nil {
 		return jailSetupError(err)
 	}
-	if err := installSeccompFilter(j.Network, j.Uevents); err != nil {
+	if err := sandbox.InstallFilter(j.Network, j.Uevents); err != nil {
 		return jailSetupError(err)
 	}
 	attr.Credential = &syscall.Credential{Uid: uint32(j.User), Gid: uint32(j.User)}
@@ -117,10 +118,8 @@ func (j *Jail) StartProcess(attr *syscall.SysProcAttr, start func() error) (err 
 }
 
 func jailSetupError(err error) error {
-	for _, unsupported := range []error{unix.EPERM, unix.EACCES, unix.EINVAL, errors.ErrUnsupported} {
-		if errors.Is(err, unsupported) {
-			return fmt.Errorf("%w: %w", ErrJailUnsupported, err)
-		}
+	if sandbox.IsUnsupported(err) {
+		return fmt.Errorf("%w: %w", ErrJailUnsupported, err)
 	}
 	return fmt.Errorf("set up the jail: %w", err)
 }

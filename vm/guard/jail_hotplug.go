@@ -17,6 +17,7 @@ import (
 
 	"vmctl/store/mounts"
 	"vmctl/vm/disk"
+	"vmctl/vm/sandbox"
 )
 
 // QMPExecutor runs QMP commands.
@@ -94,7 +95,7 @@ func (m *JailMounter) mountInJail(path string) error {
 	defer unix.Close(file)
 	return m.runInJail(func() error {
 		_ = unix.Unmount(path, unix.MNT_DETACH) // remove any earlier mount at this path
-		return cmp.Or(createMountPoint(path, false), unix.MoveMount(file, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH))
+		return cmp.Or(sandbox.CreateMountPoint(path, false), unix.MoveMount(file, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH))
 	})
 }
 

@@ -7,17 +7,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/sandbox"
 )
 
-// systemPaths are mounted into every jail because programs need them. Only root can modify them.
-var systemPaths = []string{
-	"/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc",
-	"/sys/devices/system", "/sys/module",
-	"/dev/null", "/dev/zero", "/dev/random", "/dev/urandom",
-}
+// hostPaths are mounted into every jail besides the system's programs. Only root can modify them.
+var hostPaths = []string{"/etc", "/sys/devices/system", "/sys/module"}
 
 // configDir is hidden from jails because it may contain passwords.
 const configDir = "/etc/vmctl"
@@ -40,41 +37,21 @@ func enterMountNamespace(mounts, root *os.File) error {
 	return cmp.Or(unix.Setns(int(mounts.Fd()), unix.CLONE_NEWNS), root.Chdir(), unix.Chroot("."))
 }
 
-// JailPathsForProgram returns the directories that a jail needs for a program installed outside /usr.
-func JailPathsForProgram(program string) (paths []string) {
-	if strings.HasPrefix(program, "/usr/") {
-		return nil
-	}
-	for _, dir := range []string{".", "../lib", "../lib64", "../libexec", "../share"} {
-		paths = append(paths, filepath.Join(filepath.Dir(program), dir))
-	}
-	return paths
-}
-
 // buildRoot assembles the jail's root file system and pivots the current thread into it.
 func (j *Jail) buildRoot() error {
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-		return fmt.Errorf("stop mount propagation to the host: %w", err)
-	}
-	defer unix.Umask(unix.Umask(0o022))
-	const root = "/proc" // used as the mount point of the new root: it exists on every host, and the jail needs nothing below it
-	if err := unix.Mount("jail", root, "tmpfs", unix.MS_NOSUID, "mode=755,size=4m"); err != nil {
-		return fmt.Errorf("mount the jail's root: %w", err)
-	}
-	visible := slices.Concat(systemPaths, j.Visible)
+	visible := slices.Concat(sandbox.SystemPaths, hostPaths, j.Visible)
 	if resolvConf, err := filepath.EvalSymlinks("/etc/resolv.conf"); err == nil && j.Network && filepath.Dir(resolvConf) != "/etc" {
 		visible = append(visible, resolvConf)
 	}
-	for _, path := range visible {
-		if err := bindMount(path, root); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return err
-		}
-	}
+	return sandbox.EnterNewRoot(visible, j.addOwnFiles)
+}
+
+func (j *Jail) addOwnFiles(root string) error {
 	if err := unix.Mount("jail", root+configDir, "tmpfs", 0, "mode=755,size=4k"); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("hide %s: %w", configDir, err)
 	}
 	for _, path := range slices.Concat([]string{j.Sockets}, j.Owned, j.Writable) {
-		if err := bindMount(path, root); err != nil {
+		if err := sandbox.BindMount(path, root); err != nil {
 			return err
 		}
 	}
@@ -87,40 +64,7 @@ func (j *Jail) buildRoot() error {
 			return fmt.Errorf("create device %s: %w", path, err)
 		}
 	}
-	if err := os.Chdir(root); err != nil {
-		return err
-	}
-	if unix.PivotRoot(".", ".") != nil { // fails on a host that runs from its initramfs
-		return os.NewSyscallError("chroot", unix.Chroot("."))
-	}
-	return os.NewSyscallError("umount", unix.Unmount(".", unix.MNT_DETACH))
-}
-
-// bindMount mounts the host's path at the same path below root.
-func bindMount(path, root string) error {
-	info, err := os.Stat(path)
-	if err == nil {
-		err = createMountPoint(root+path, info.IsDir())
-	}
-	if err == nil {
-		err = unix.Mount(path, root+path, "", unix.MS_BIND|unix.MS_REC, "")
-	}
-	if err != nil {
-		return fmt.Errorf("bind-mount %s: %w", path, err)
-	}
 	return nil
-}
-
-// createMountPoint creates an empty file or directory at path unless one exists.
-func createMountPoint(path string, dir bool) error {
-	if _, err := os.Lstat(path); err == nil {
-		return nil
-	}
-	if dir {
-		return os.MkdirAll(path, 0o755)
-	}
-	parent, _ := filepath.Split(path) // unlike filepath.Dir, does not clean the path
-	return cmp.Or(os.MkdirAll(parent, 0o755), os.WriteFile(path, nil, 0))
 }
 
 // createDeviceNode gives the jail's user a node of its own for a device, so that the host's node keeps its

@@ -259,7 +259,8 @@ func TestDiskAbandonedByRelease(t *testing.T) {
 // after a power cut has interrupted it.
 func TestCopyBackIsInterrupted(t *testing.T) {
 	runFaults(t, currentBinary, formWithLongLeases, []fault{{"power cut", "", func(s *site) string {
-		u, hold := withUserDisk(s, "cut", "qcow2"), s.writeFile("hold", "")
+		u, hold := withUserDisk(s, "cut", "qcow2"), s.A.DefaultQEMUPath()+".hold" // the sandbox shows this directory
+		s.must(os.WriteFile(hold, nil, 0o644))
 		tool, err := exec.LookPath("qemu-img")
 		s.must(err)
 		s.must(s.A.InstallScript("qemu-img", fmt.Sprintf("[ $1 = convert ] && [ -e %q ] && exec sleep 600\nexec %q \"$@\"\n", hold, tool)))

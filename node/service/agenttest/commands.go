@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -107,4 +108,11 @@ func (n *Agent) WantRefusal(err error, code api.Code, says string) {
 	if err == nil || got.Code != code || !strings.Contains(got.Message+" "+got.Hint, says) {
 		n.T.Errorf("got %s: %s (hint %q), want %s with %q", got.Code, got.Message, got.Hint, code, says)
 	}
+}
+
+// InstallQEMUImg gives the agent the host's qemu-img.
+func (n *Agent) InstallQEMUImg() {
+	n.T.Helper()
+	program, err := exec.LookPath("qemu-img")
+	n.Must(errors.Join(err, os.Symlink(program, n.host.QEMUImg)))
 }

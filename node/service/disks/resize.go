@@ -139,7 +139,7 @@ func (e *Editor) resize(ctx context.Context, g *guest.Guest, op *guest.Operation
 func (e *Editor) growStopped(ctx context.Context, g *guest.Guest, i int, sizes []records.DiskSize, size int64) error {
 	spec := g.Spec()
 	g.Ledger().InvalidateModifiedImages()
-	if err := vm.GrowStoppedDisk(ctx, e.hardware.Host, spec.Disks[i], g.DiskFile(spec.Disks[i]), size); err != nil {
+	if err := vm.GrowStoppedDisk(ctx, e.hardware.Host, g.Layout, spec.Disks[i], g.DiskFile(spec.Disks[i]), size); err != nil {
 		return err
 	}
 	if err := g.Ledger().UpdateImageFingerprint(spec.Disks[i].Name); err != nil {

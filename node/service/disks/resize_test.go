@@ -14,12 +14,7 @@ import (
 // wantSize checks the size of the file and the size in the spec.
 func createWithDisk(n *agenttest.Agent, level string) (wantSize func(specs.Size)) {
 	n.T.Helper()
-	n.WriteScript("qemu-img", `case $1 in
-info) exec stat -c '{"format": "raw", "virtual-size": %s}' "${4#file:}";;
-resize) exec truncate -s "$6" "$5";;
-esac
-exit 1
-`)
+	n.InstallQEMUImg()
 	spec := agenttest.Spec("web", level)
 	spec.Disks = []specs.Disk{{Size: 4 * specs.MiB}}
 	g := n.Guests.Get(n.MustCreate(spec))

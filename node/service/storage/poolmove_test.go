@@ -23,7 +23,7 @@ func TestPoolMoveDuringAnInstantRestore(t *testing.T) {
 		}
 		n.Must(os.Mkdir(from, 0o700))
 		n.Must(addPool(from))
-		n.WriteScript("qemu-img", `exec qemu-img "$@"`)
+		n.InstallQEMUImg()
 		spec := agenttest.Spec("db", specs.ProtectNone)
 		spec.Disks = []specs.Disk{{Name: "data", Size: 1 << 20, Pool: "fast", Format: specs.FormatQcow2}}
 		g := n.Guests.Get(n.MustCreate(spec))

@@ -1,7 +1,7 @@
-package guard
+package sandbox
 
 import "golang.org/x/sys/unix"
 
 const auditArch = unix.AUDIT_ARCH_AARCH64
 
-var deniedLegacySyscalls []uint32
+var deniedLegacySyscalls, legacyOpenSyscalls []uint32

@@ -1,0 +1,53 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// programStarters lists what each file of the product starts, one entry for each call. A path often hides in
+// a variable, so a search for the names of image tools would miss them.
+var programStarters = map[string][]string{
+	"node/cli/connect.go":                 {"systemctl"},
+	"node/cli/vm_tune.go":                 {"ssh"},
+	"node/drives/health.go":               {"smartctl"},
+	"node/events/notify_hook.go":          {"the user's hook"},
+	"node/fence/agent.go":                 {"a fence agent"},
+	"node/host.go":                        {"QEMU, for its version"},
+	"node/registry/process.go":            {"etcd"},
+	"node/service/transfer/import_p2v.go": {"ssh", "ssh", "ssh"},
+	"node/support/support.go":             {"diagnostic commands"},
+	"vm/compat.go":                        {"QEMU, without the guest's disks"},
+	"vm/disk/volume.go":                   {"the tools of LVM and Ceph"},
+	"vm/guard/child.go":                   {"a guest's QEMU, in its jail"},
+	"vm/guard/launcher.go":                {"a guard"},
+	"vm/host/accel_detector.go":           {"QEMU, for its version"},
+	"vm/host/accel_probe.go":              {"QEMU, with a built-in test"},
+	"vm/host/capabilities.go":             {"QEMU, for its options", "QEMU, for its CPUs", "QEMU, for its formats"},
+	"vm/kmod/kmod.go":                     {"modprobe", "systemctl"},
+	"vm/sandbox/tool.go":                  {"every tool that parses an image"},
+}
+
+func TestImagesAreParsedOnlyInTheSandbox(t *testing.T) {
+	starts := regexp.MustCompile(`\b(exec\.Command(Context)?|os\.StartProcess|(syscall|unix)\.(ForkExec|Exec|StartProcess))\b|exec\.Cmd\{`)
+	imageTool := regexp.MustCompile(`"(qemu-(img|io|nbd|storage-daemon)|xz|blkid)"|\.QEMUImg\b`)
+	for _, path := range goFiles(t) {
+		if strings.HasSuffix(path, "_test.go") || strings.HasSuffix(filepath.Dir(path), "test") || within(path, "packaging") {
+			continue
+		}
+		data, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		calls := len(starts.FindAll(data, -1))
+		if calls != len(programStarters[path]) {
+			t.Errorf("%s starts %d programs: use sandbox.Tool for one that reads an image, and list any other in programStarters", path, calls)
+		}
+		if name := imageTool.Find(data); calls > 0 && name != nil {
+			t.Errorf("%s starts programs and has %s: use sandbox.Tool", path, name)
+		}
+	}
+}
