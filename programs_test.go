@@ -12,6 +12,7 @@ import (
 // a variable, so a search for the names of image tools would miss them.
 var programStarters = map[string][]string{
 	"node/cli/connect.go":                 {"systemctl"},
+	"node/cli/vm_ssh.go":                  {"ssh"},
 	"node/cli/vm_tune.go":                 {"ssh"},
 	"node/drives/health.go":               {"smartctl"},
 	"node/events/notify_hook.go":          {"the user's hook"},
@@ -32,7 +33,7 @@ var programStarters = map[string][]string{
 }
 
 func TestImagesAreParsedOnlyInTheSandbox(t *testing.T) {
-	starts := regexp.MustCompile(`\b(exec\.Command(Context)?|os\.StartProcess|(syscall|unix)\.(ForkExec|Exec|StartProcess))\b|exec\.Cmd\{`)
+	starts := []string{"exec.Command", "exec.Cmd{", "os.StartProcess", "syscall.StartProcess", "syscall.ForkExec", "syscall.Exec", "unix.Exec"}
 	imageTool := regexp.MustCompile(`"(qemu-(img|io|nbd|storage-daemon)|xz|blkid)"|\.QEMUImg\b`)
 	for _, path := range goFiles(t) {
 		if strings.HasSuffix(path, "_test.go") || strings.HasSuffix(filepath.Dir(path), "test") || within(path, "packaging") {
@@ -42,12 +43,15 @@ func TestImagesAreParsedOnlyInTheSandbox(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		calls := len(starts.FindAll(data, -1))
+		calls := 0
+		for _, start := range starts {
+			calls += strings.Count(string(data), start)
+		}
 		if calls != len(programStarters[path]) {
 			t.Errorf("%s starts %d programs: use sandbox.Tool for one that reads an image, and list any other in programStarters", path, calls)
 		}
-		if name := imageTool.Find(data); calls > 0 && name != nil {
-			t.Errorf("%s starts programs and has %s: use sandbox.Tool", path, name)
+		if calls > 0 && imageTool.Match(data) {
+			t.Errorf("%s starts programs and has %s: use sandbox.Tool", path, imageTool.Find(data))
 		}
 	}
 }
