@@ -167,7 +167,7 @@ func remoteRemove(c *cli.Context) error {
 func statusOfAllRemotes(c *cli.Context) error {
 	timeout, err := nonNegativeDuration(c, "timeout")
 	store, storeErr := remote.UserStore()
-	if err = cmp.Or(err, storeErr); err != nil {
+	if err = cmp.Or(err, storeErr, rejectEmpty(c, "metrics-file")); err != nil {
 		return err
 	}
 	sites, err := store.Survey(c.Context, timeout)
@@ -177,6 +177,16 @@ func statusOfAllRemotes(c *cli.Context) error {
 	if len(sites) == 0 {
 		return api.Errorf(api.NotFound, "there are no remotes").WithHint("See `vmctl remote add --help`.")
 	}
+	if file := c.String("metrics-file"); file != "" {
+		err = writeSiteMetrics(file, sites, time.Now())
+	}
+	if err == nil && c.Bool("check") {
+		err = checkSites(sites)
+	}
+	return cmp.Or(printSites(c, sites), err)
+}
+
+func printSites(c *cli.Context, sites []remote.Summary) error {
 	return printResult(c, sites, func(w *tabwriter.Writer) {
 		fmt.Fprintln(w, "REMOTE\tSTATE\tRUNNING\tALARMS\tVERSION\tOLDEST BACKUP\tSUMMARY")
 		for _, s := range sites {

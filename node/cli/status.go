@@ -17,10 +17,12 @@ func statusCommand() *cli.Command {
 		Name:  "status",
 		Usage: "show an overview of protection, nodes, alarms and guests",
 		Description: "The first line shows whether the guests with a protection level, running or stopped, would survive\n" +
-			"every single failure that 'vmctl ha what-if' knows. The exit code does not reflect this: it\n" +
-			"is 0 whenever the agent responds. Scripts can read the `protected` field of --output json.",
+			"every single failure that 'vmctl ha what-if' knows. Without --check, the exit code does not\n" +
+			"reflect this. Scripts can also read the `protected` field of --output json.",
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "all-remotes", Usage: "print one line for each remote, worst first", DisableDefaultText: true},
+			&cli.BoolFlag{Name: "check", Usage: "fail if a site is unreachable or not protected", DisableDefaultText: true},
+			&cli.StringFlag{Name: "metrics-file", Usage: "with --all-remotes: also write Prometheus metrics to `FILE`"},
 			&cli.DurationFlag{Name: "timeout", Value: 4 * time.Second, Usage: "with --all-remotes: wait at most `TIME` for the sites"},
 		},
 		Action: func(c *cli.Context) error {
@@ -30,11 +32,18 @@ func statusCommand() *cli.Command {
 			if c.Bool("all-remotes") {
 				return statusOfAllRemotes(c)
 			}
+			if c.IsSet("metrics-file") {
+				return usageErrorf(c, "--metrics-file needs --all-remotes")
+			}
 			status, err := agentClient(c).Status(c.Context)
 			if err != nil {
 				return err
 			}
-			return printResult(c, status, func(w *tabwriter.Writer) { printStatus(w, status) })
+			err = printResult(c, status, func(w *tabwriter.Writer) { printStatus(w, status) })
+			if err == nil && c.Bool("check") && !status.Protected {
+				return api.Errorf(api.Failed, "the site is not protected: %s", status.Summary)
+			}
+			return err
 		},
 	}
 }

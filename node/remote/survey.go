@@ -24,7 +24,8 @@ const (
 	Protected    Health = "protected"
 )
 
-var worstFirst = []Health{Unreachable, Refused, NotProtected, Alarmed, Protected}
+// WorstFirst lists all classes.
+var WorstFirst = []Health{Unreachable, Refused, NotProtected, Alarmed, Protected}
 
 // Summary is the state of one site.
 type Summary struct {
@@ -65,7 +66,7 @@ func (s Store) Survey(ctx context.Context, timeout time.Duration) ([]Summary, er
 	}
 	asking.Wait()
 	slices.SortStableFunc(summaries, func(a, b Summary) int {
-		return cmp.Or(slices.Index(worstFirst, a.Health)-slices.Index(worstFirst, b.Health), b.Alarms-a.Alarms, b.WithoutBackup-a.WithoutBackup)
+		return cmp.Or(slices.Index(WorstFirst, a.Health)-slices.Index(WorstFirst, b.Health), b.Alarms-a.Alarms, b.WithoutBackup-a.WithoutBackup)
 	})
 	return summaries, err
 }
