@@ -358,12 +358,14 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 	restorer := backup.NewRestorer(p.targets, instant, n.restorer, cloner, n.hardware, p.power)
 	tester := backup.NewTester(p.targets, cloner, p.power, p.remover, p.host.budget, b.Jobs)
 	b.Backups = backupAPI{p.targets, maintainer, runner, restorer, tester}
+	b.Rekeyer = p.targets
 
 	exporter := transfer.NewExporter(n.base, snaps, p.storage, p.host.QEMUImg)
 	b.Exporter = transferAPI{exporter, transfer.NewImporter(n.base, snaps, cloner, n.hardware, p.creator, p.power)}
 	snapshots.AddRecoverers(p.recoverers, n.restorer, cloner)
 	restorer.AddRecoverer(p.recoverers)
 	instant.AddRecoverer(p.recoverers)
+	p.targets.AddRekeyRecoverer(p.recoverers)
 	n.run(p.stores.Run, runner.Run, tester.Run)
 	return nil
 }

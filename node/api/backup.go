@@ -11,6 +11,8 @@ type BackupTarget struct {
 	Name   string `json:"name"`
 	URL    string `json:"url"`
 	Sealed bool   `json:"sealed"`
+	// EarlierKey is set if the repository has one of the target's earlier keys, as a rotated disk can.
+	EarlierKey bool `json:"earlier_key,omitempty"`
 	// New is set if the target's repository was just created. Only then does the response include
 	// Key, the repository's encryption key.
 	New bool   `json:"new,omitempty"`

@@ -53,6 +53,7 @@ type Backend struct {
 	// The following implementations are optional. If one is nil, its routes are not served.
 	Snapshotter Snapshotter
 	Backups     BackupManager
+	Rekeyer     TargetRekeyer
 	Exporter    Exporter
 	Measurer    UsageReporter
 	Historian   LoadHistoryReader

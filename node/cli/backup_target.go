@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
+	"vmctl/vm/disk"
 	"vmctl/vm/parse"
 	"vmctl/vm/specs"
 )
@@ -20,6 +21,7 @@ func backupTargetCommand() *cli.Command {
 	command := commandGroup("target", "manage backup targets: directories and S3 buckets",
 		targetAddCommand("add", "add a directory or an S3 bucket as a backup target"),
 		&cli.Command{Name: "ls", Usage: "list backup targets with their status and schedules", Action: targetList},
+		targetRekeyCommand(),
 		&cli.Command{
 			Name: "rm", Usage: "remove a backup target; the backups in it are not deleted", ArgsUsage: "NAME", Action: targetRemove,
 			Description: "You need the target's encryption key to add it again.",
@@ -134,7 +136,7 @@ func writeKeyFile(path, key string) error {
 		return err
 	}
 	_, err = file.WriteString(key + "\n")
-	return errors.Join(err, file.Sync(), file.Close())
+	return errors.Join(err, file.Sync(), file.Close(), disk.SyncDirectory(filepath.Dir(path)))
 }
 
 func targetList(c *cli.Context) error {
@@ -157,7 +159,7 @@ func targetList(c *cli.Context) error {
 				fmt.Fprintf(w, "%s\t%s\t-\t-\tUNREACHABLE: %s\n", p.Name, p.URL, state.Replace(p.Reason))
 				continue
 			}
-			state := "ready" + ifElse(p.Sealed, "", ", not encrypted")
+			state := "ready" + ifElse(p.Sealed, "", ", not encrypted") + ifElse(p.EarlierKey, ", with an earlier key", "")
 			if p.ReadOnly {
 				state = "READ-ONLY: backups can be restored but not created"
 			}

@@ -65,6 +65,7 @@ var rules = map[Kind]rule{
 	Clone:           {noun: "cloning", doing: "it is being cloned"},
 	Import:          {noun: "import", doing: "it is being imported"},
 	Export:          {noun: "export"},
+	Rekey:           {noun: "change of the key of backup target {source}"},
 	Drain:           {noun: "drain"},
 }
 

@@ -37,6 +37,7 @@ const (
 	Import Kind = "import"
 	Export Kind = "export"
 	Drain  Kind = "drain"
+	Rekey  Kind = "rekey" // of a backup target
 )
 
 // The kinds that are never stored, because an interruption leaves nothing to complete.
@@ -86,6 +87,9 @@ type Record struct {
 	Resume      *SavedMemory      `msgpack:"resume,omitempty"` // what a new guest starts from, if it does not boot
 	// Backup is the ID of the backup, on the target Source, whose schedule a new guest gets.
 	Backup string `msgpack:"backup,omitempty"`
+	// Repository is the ID of the repository, on the target Source, that gets the key with the hash KeyDigest.
+	Repository string `msgpack:"repository,omitempty"`
+	KeyDigest  string `msgpack:"key_digest,omitempty"`
 	// TemporarySnapshot is the ID or the name of a snapshot on Node that exists only for the operation.
 	TemporarySnapshot string `msgpack:"temporary_snapshot,omitempty"`
 }

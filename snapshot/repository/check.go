@@ -38,7 +38,7 @@ func (r *Repository) Check(ctx context.Context, readData bool, repairSources ...
 		return CheckResult{}, fmt.Errorf("check %s: %w", r.backend, err)
 	}
 	c := checker{r: r, w: w, packer: w.packer, others: repairSources, bad: map[Hash]bool{}, lost: map[Hash]bool{}, healed: map[Hash]bool{}}
-	if err := errors.Join(c.check(ctx, readData), repairHeader(ctx, r.backend), w.Abort()); err != nil {
+	if err := errors.Join(c.check(ctx, readData), r.repairHeader(ctx), w.Abort()); err != nil {
 		return c.result, fmt.Errorf("check %s: %w", r.backend, err)
 	}
 	return c.result, nil

@@ -165,16 +165,8 @@ func HeaderJSON(ctx context.Context, backend Backend) ([]byte, error) {
 	return json.Marshal(h)
 }
 
-// repairHeader rewrites the header and its copy if either is damaged or missing.
-func repairHeader(ctx context.Context, backend Backend) error {
-	h, err := readHeader(ctx, backend)
-	for _, name := range []string{headerFile, headerCopyFile} {
-		if _, bad := readHeaderFile(ctx, backend, name); err == nil && (errors.Is(bad, ErrDamaged) || errors.Is(bad, ErrNotFound)) {
-			return h.put(ctx, backend)
-		}
-	}
-	return err
-}
+// HeaderJSON returns what the function HeaderJSON returned when the repository was opened.
+func (r *Repository) HeaderJSON() ([]byte, error) { return json.Marshal(r.header) }
 
 func (h header) put(ctx context.Context, backend Backend) error {
 	data, err := json.MarshalIndent(h, "", "  ")
@@ -187,27 +179,6 @@ func (h header) put(ctx context.Context, backend Backend) error {
 		}
 	}
 	return nil
-}
-
-// ChangeKey replaces the key that opens a repository. Data is not re-encrypted: anyone with the old
-// key and an old copy of the file vmctl-repository can still read it.
-func ChangeKey(ctx context.Context, backend Backend, oldKey, newKey []byte) error {
-	h, err := readHeader(ctx, backend)
-	if err != nil {
-		return err
-	}
-	master, err := h.masterKey(trimKey(oldKey))
-	if err != nil {
-		return fmt.Errorf("change the key of %s: %w", backend, err)
-	}
-	if newKey = trimKey(newKey); master == nil || len(newKey) == 0 {
-		return fmt.Errorf("change the key of %s: %w: encryption cannot be turned on or off after a repository is created", backend, ErrWrongKey)
-	}
-	h.Keys = nil
-	if err := h.addKey(master, newKey); err != nil {
-		return err
-	}
-	return h.put(ctx, backend)
 }
 
 // NewKey returns a random key as text.

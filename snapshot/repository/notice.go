@@ -49,6 +49,8 @@ const (
 	noticePruneLock noticeKind = "prune"
 	noticeCondemned noticeKind = "doom"   // a prune is about to delete these packs; new snapshots must not use them
 	noticeDamaged   noticeKind = "damage" // these packs are damaged, so new snapshots must not use them; kept until the packs are deleted
+
+	noticeHeaderLock noticeKind = "header" // the header is being rewritten
 )
 
 const maxNoticeSize = 64 << 20

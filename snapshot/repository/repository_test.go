@@ -110,26 +110,6 @@ func TestWrongKey(t *testing.T) {
 	}
 }
 
-func TestChangeKey(t *testing.T) {
-	t.Parallel()
-	old, next := []byte("old"), []byte(NewKey()+"\n")
-	r, backend := newRepository(t, Options{Key: old})
-	s := storeSnapshot(t, r, nil, noise(1, 100), nil)
-	if err := ChangeKey(t.Context(), backend, next, next); !errors.Is(err, ErrWrongKey) {
-		t.Errorf("ChangeKey without the old key: got %v, want ErrWrongKey", err)
-	}
-	if err := ChangeKey(t.Context(), backend, old, nil); !errors.Is(err, ErrWrongKey) {
-		t.Errorf("ChangeKey to an empty key: got %v, want ErrWrongKey", err)
-	}
-	must(t, ChangeKey(t.Context(), backend, old, next))
-	if _, err := Open(t.Context(), backend, Options{Key: old}); !errors.Is(err, ErrWrongKey) {
-		t.Errorf("Open with the old key: got %v, want ErrWrongKey", err)
-	}
-	checkEqual(t, "by the new one", readDisk(t, got(Open(t.Context(), backend, Options{Key: next}))(t), s), noise(1, 100))
-	must(t, os.Truncate(filepath.Join(backend.Path, headerFile), 10)) // Open falls back to the header's copy
-	got(Open(t.Context(), backend, Options{Key: next}))(t)
-}
-
 func copyTree(t testing.TB, from, to string) {
 	t.Helper()
 	must(t, os.CopyFS(to, os.DirFS(from)))

@@ -88,7 +88,7 @@ func (s *site) observe(ctx context.Context) (v view, _ error) {
 		}
 		v.guests = append(v.guests, guest)
 	}
-	return v, nil
+	return v, s.observeTargetKey(ctx, v.facts)
 }
 
 func knowsOfMaintenance(status api.Status) bool {
@@ -444,7 +444,7 @@ func (s *site) empty(ctx context.Context, v view) error {
 	backups := api.BackupClient{Client: s.clients[s.A]}
 	targets, err := backups.Places(ctx)
 	if err == nil && len(targets) > 0 {
-		err = backups.RemovePlace(ctx, targetName)
+		err = errors.Join(backups.RemovePlace(ctx, targetName), os.RemoveAll(s.newKeyPath()))
 	}
 	if err != nil {
 		return fmt.Errorf("remove the backup target: %w", err)

@@ -87,6 +87,7 @@ var operations = []operation{
 		return createsCopy(yes)(c).with(facts{c.unused + "/owner": c.destination})
 	}},
 	{name: "import", copies: true, prepare: []step{export}, request: importGuest, changes: createsCopy("")},
+	{name: "rekey", prepare: []step{backUp}, lead: nothing, request: rekey, changes: func(*call) facts { return facts{rekeyedFact: yes} }},
 	{name: "rename", request: renameGuest, changes: func(c *call) facts { return facts{c.id: c.id + "-" + c.unused} }},
 	{name: "protect", level: specs.ProtectNone, request: setLevel(specs.ProtectRestart), changes: sets("/level", specs.ProtectRestart)},
 	{name: "unprotect", request: setLevel(specs.ProtectNone), changes: sets("/level", specs.ProtectNone)},
@@ -245,7 +246,7 @@ func backUp(ctx context.Context, c *call) error {
 	targets, err := client.Places(ctx)
 	if err == nil && len(targets) == 0 {
 		dir := filepath.Join(c.scratch, targetName)
-		err = errors.Join(os.MkdirAll(dir, 0o700), errorOf(client.AddPlace(ctx, api.BackupTargetOptions{Name: targetName, URL: "dir:" + dir})))
+		err = errors.Join(os.MkdirAll(dir, 0o700), errorOf(client.AddPlace(ctx, api.BackupTargetOptions{Name: targetName, URL: "dir:" + dir, Key: oldTargetKey})))
 	}
 	if err != nil {
 		return err

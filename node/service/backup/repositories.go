@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -48,6 +49,7 @@ type cachedRepository struct {
 	backend    repository.Backend
 	header     []byte // the repository's header; a change means that another disk is mounted at the target's path
 	repository *repository.Repository
+	keyInUse   string
 }
 
 func (rp *Repositories) get(ctx context.Context, p records.BackupTarget) (*repository.Repository, error) {
@@ -70,6 +72,7 @@ func withQuota(p records.BackupTarget, backend repository.Backend) repository.Ba
 }
 
 func (rp *Repositories) load(ctx context.Context, p records.BackupTarget) (cachedRepository, error) {
+	p = rp.withCurrentKeys(p)
 	rp.mu.Lock()
 	cached := rp.open[p.Name]
 	rp.mu.Unlock()
@@ -85,22 +88,40 @@ func (rp *Repositories) load(ctx context.Context, p records.BackupTarget) (cache
 		}
 	}
 	backend = withQuota(p, backend)
-	r, err := rp.openByAnyKey(ctx, p, backend)
+	r, key, err := rp.openByAnyKey(ctx, p, backend)
+	if errors.Is(err, repository.ErrWrongKey) && rp.withCurrentKeys(p) != p {
+		return rp.load(ctx, p)
+	}
 	if err != nil {
 		return cachedRepository{}, err
 	}
-	return rp.add(ctx, p, backend, r)
+	return rp.add(ctx, p, backend, r, key)
+}
+
+// withCurrentKeys updates a record that a job has read before the target's key was changed.
+func (rp *Repositories) withCurrentKeys(p records.BackupTarget) records.BackupTarget {
+	if now, err := rp.catalog.target(p.Name); err == nil && now.URL == p.URL && slices.Contains(targetKeys(now), p.Key) {
+		p.Key, p.OtherKeys = now.Key, now.OtherKeys
+	}
+	return p
+}
+
+// lastKeyInUse returns the key that has last opened the named target.
+func (rp *Repositories) lastKeyInUse(targetName string) string {
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	return rp.open[targetName].keyInUse
 }
 
 // openByAnyKey opens a target's repository with whichever of the target's encryption keys fits. A
 // target can have several keys, because the user may swap removable disks at its path.
-func (rp *Repositories) openByAnyKey(ctx context.Context, p records.BackupTarget, backend repository.Backend) (r *repository.Repository, err error) {
-	for _, key := range targetKeys(p) {
-		if r, err = repository.Open(ctx, backend, rp.options(ctx, key)); !errors.Is(err, repository.ErrWrongKey) {
+func (rp *Repositories) openByAnyKey(ctx context.Context, p records.BackupTarget, from repository.Backend) (r *repository.Repository, key string, err error) {
+	for _, key = range targetKeys(p) {
+		if r, err = repository.Open(ctx, from, rp.options(ctx, key)); !errors.Is(err, repository.ErrWrongKey) {
 			break
 		}
 	}
-	return r, err
+	return r, key, err
 }
 
 // targetKeys returns the target's encryption keys, most recently added first.
@@ -108,7 +129,13 @@ func targetKeys(p records.BackupTarget) []string {
 	return append([]string{p.Key}, strings.FieldsFunc(p.OtherKeys, func(c rune) bool { return c == 0 })...)
 }
 
-func (rp *Repositories) add(ctx context.Context, p records.BackupTarget, backend repository.Backend, r *repository.Repository) (cachedRepository, error) {
+// keysExcept returns the value of OtherKeys for a target whose key becomes key.
+func keysExcept(p records.BackupTarget, key string) string {
+	return strings.Join(slices.DeleteFunc(targetKeys(p), func(other string) bool { return other == key }), "\x00")
+}
+
+func (rp *Repositories) add(ctx context.Context, p records.BackupTarget, backend repository.Backend, r *repository.Repository, key string,
+) (cachedRepository, error) {
 	header, err := repository.HeaderJSON(ctx, backend)
 	if err != nil {
 		return cachedRepository{}, err
@@ -117,9 +144,12 @@ func (rp *Repositories) add(ctx context.Context, p records.BackupTarget, backend
 		return cachedRepository{}, api.Errorf(api.Conflict, "another host initialized %s at the same time", backend).
 			WithHint("Try again with the key that the other host used.")
 	}
+	if header, err = r.HeaderJSON(); err != nil { // if the key has changed since r was opened, the next call must notice
+		return cachedRepository{}, err
+	}
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
-	rp.open[p.Name] = cachedRepository{p, backend, header, r}
+	rp.open[p.Name] = cachedRepository{p, backend, header, r, key}
 	return rp.open[p.Name], nil
 }
 
@@ -147,8 +177,9 @@ func (rp *Repositories) openOrInit(ctx context.Context, p *records.BackupTarget,
 			p.Key, r, err = normalized, repo, nil
 		}
 	}
+	keyInUse := p.Key
 	if errors.Is(err, repository.ErrWrongKey) && anyKey {
-		r, err = rp.openByAnyKey(ctx, *p, withQuota(*p, backend))
+		r, keyInUse, err = rp.openByAnyKey(ctx, *p, withQuota(*p, backend))
 	}
 	if errors.Is(err, repository.ErrUnreachable) {
 		if err := checkEmpty(ctx, backend); err != nil || dryRun {
@@ -157,14 +188,14 @@ func (rp *Repositories) openOrInit(ctx context.Context, p *records.BackupTarget,
 		if p.Key == "" {
 			p.Key = repository.NewKey()
 		}
-		options.Key = []byte(p.Key)
+		options.Key, keyInUse = []byte(p.Key), p.Key
 		created, backend = true, withQuota(*p, backend)
 		r, err = repository.Init(ctx, backend, options)
 	}
 	if err != nil || dryRun {
 		return false, err
 	}
-	_, err = rp.add(ctx, *p, backend, r)
+	_, err = rp.add(ctx, *p, backend, r, keyInUse)
 	return created, err
 }
 
@@ -204,7 +235,10 @@ func targetError(op string, err error) error {
 		return api.Errorf(api.Failed, "%s: %v", op, err).
 			WithHint("If you have no good copy of that file, remove it: %s.", removeDamagedCommand(snapshot.UnreadableSnapshotKeys(err)[0]))
 	case errors.Is(err, repository.ErrWrongKey):
-		return api.Errorf(api.Usage, "%s: %v", op, err).WithHint("Specify the file with the right key: --key-file FILE.")
+		return api.Errorf(api.Usage, "%s: %v", op, err).
+			WithHint("Give the right key, also after another cluster has changed it: `vmctl backup target add NAME URL --key-file FILE`.")
+	case errors.Is(err, repository.ErrHeaderBusy):
+		return api.Errorf(api.Conflict, "%s: %v", op, err)
 	case errors.Is(err, repository.ErrUntrustedCert):
 		return api.Errorf(api.Unreachable, "%s: %v", op, err).
 			WithHint("If the server has a private CA, give its certificate: `vmctl backup target add NAME URL --ca-file FILE`.")

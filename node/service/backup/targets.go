@@ -82,7 +82,7 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 			p.Key = old.Key
 		}
 		if old.Name == p.Name && old.URL == p.URL { // keep the old encryption keys, for other removable disks that are swapped in at this path
-			p.OtherKeys = strings.Join(slices.DeleteFunc(targetKeys(old), func(key string) bool { return key == p.Key }), "\x00")
+			p.OtherKeys = keysExcept(old, p.Key)
 		}
 		if old.Name == p.Name && old.URL != p.URL {
 			return api.BackupTarget{}, api.Errorf(api.Conflict, "%s: a target of that name already exists at %s", op, old.URL).
@@ -177,6 +177,7 @@ func (ts *Targets) targetStatus(ctx context.Context, p records.BackupTarget) api
 		return view
 	}
 	view.ReadOnly, view.Warnings = isReadOnly(p), ts.missingWarnings(ctx, p)
+	view.EarlierKey = ts.repos.lastKeyInUse(p.Name) != p.Key
 	if r, err := ts.targetCapacity(ctx, p); err == nil && r.known {
 		view.LeftBytes = &r.free
 	}

@@ -57,7 +57,7 @@ func TestConcurrentInit(t *testing.T) {
 	b.Must(os.Remove(filepath.Join(dir, headerFile)))
 	_, err = repository.Init(t.Context(), backend, repository.Options{Key: []byte(p.Key)})
 	b.Must(err)
-	if _, err := b.repos.add(t.Context(), p, backend, mine); snapshotstest.ErrorCode(err) != api.Conflict {
+	if _, err := b.repos.add(t.Context(), p, backend, mine, p.Key); snapshotstest.ErrorCode(err) != api.Conflict {
 		t.Errorf("adding a repository whose header was replaced concurrently: got %v, want a conflict", err)
 	}
 	if _, err := b.repos.get(t.Context(), p); err != nil {
