@@ -193,6 +193,7 @@ e2e-long:
 	@packaging/testenv/parts.sh run $(E2E_PARTS)
 
 e2e-long-%: PACKAGES += systemd-container qemu-user-static qemu-block-extra ceph-common ceph-mon ceph-osd
+e2e-long-%: PACKAGES += fscrypt strace
 e2e-long-%: package = $(or $(filter %/$(basename $*),$(E2E_LONG)),$(error no end-to-end package is named $(basename $*)))
 e2e-long-%: share = $(or $(subst of,~,$(subst .,,$(suffix $*))),1~1)
 e2e-long-%: guest newer-qemu s3 prometheus etcd sshd

@@ -40,11 +40,17 @@ func RunWithConfigFile(ctx context.Context, path string, applyFlags func(*Config
 	}
 	applyFlags(&config)
 	config.dirsFile = persistentDirsFile(path)
+	if !config.awaitStateDir(ctx, mountRecordOf(path)) { // which also holds the last settings
+		return nil
+	}
 	served := false
 	if startErr == nil {
 		startErr = Run(ctx, config, func(n *Node) {
 			served = true
 			saveLastConfig(n.config.StateDir, data, n.log)
+			if err := mountRecordOf(path).Save(n.config.StateDir); err != nil {
+				n.log.Warn("cannot record the state directory's volume, so the agent waits for it only if it is in /etc/fstab", "error", err)
+			}
 			onReady(n)
 		})
 	}

@@ -57,10 +57,6 @@ func (c *Config) dirsFiles() []string {
 // cluster. Only errors about the state directory may contain the text "state-dir", because
 // readLastConfig matches that text.
 func (c *Config) checkDirs() error {
-	if point := disk.MissingFstabMount(filepath.Join(c.StateDir, databaseName)); point != "" && !hasDatabase(c.StateDir) {
-		return api.Errorf(api.Conflict, "start the agent: state-dir %s is on %s, which is in /etc/fstab but not mounted", c.StateDir, point).
-			WithHint("Mount it.")
-	}
 	for _, launch := range guard.ListRunning() {
 		if err := c.checkRunning(launch); err != nil {
 			return err

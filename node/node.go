@@ -68,6 +68,9 @@ type Node struct {
 // being served. Guests keep running after Run returns, unless the node or its host is shutting
 // down.
 func Run(ctx context.Context, config Config, onReady func(*Node)) (err error) {
+	if !config.awaitStateDir(ctx, "") {
+		return nil
+	}
 	if config.Name == "" { // prefer the stored name, so that renaming the host does not rename the node
 		config.Name = cluster.ReadNodeName(filepath.Join(config.StateDir, "vmctl.db"))
 	}

@@ -232,7 +232,7 @@ func doctorCommand() *cli.Command {
 				}
 				findings = slices.Concat(findings, checkCPUOvercommit(c), checkWatchdogLease(c), checkRedundancy(c))
 			} else {
-				findings = append(doctor.ExamineHost(c.Context), checkStopOrder(c)...)
+				findings = slices.Concat(doctor.ExamineHost(c.Context), checkStopOrder(c), checkEncryption(c))
 				if _, err := os.Stat(defaultConfig); err == nil {
 					findings = append(findings, checkConfigFile(defaultConfig))
 				}

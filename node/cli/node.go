@@ -115,6 +115,9 @@ func nodeRun(c *cli.Context) error {
 	}
 	defer func() { _, _ = daemon.SdNotify(false, daemon.SdNotifyStopping) }()
 	runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + extraProcs)
+	if err := node.DisableCoreDumps(); err != nil {
+		logger(c).Warn("cannot disable core dumps, which may hold keys and guests' data", "error", err)
+	}
 	complete := func(config *node.Config) { applyNodeFlags(c, config) }
 	ready := func(n *node.Node) {
 		_, _ = daemon.SdNotify(false, daemon.SdNotifyReady+"\nSTATUS=serving as "+n.Name())

@@ -10,6 +10,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/transport"
+	"vmctl/node/unlock"
 	"vmctl/node/witness"
 )
 
@@ -57,6 +58,9 @@ func witnessRun(c *cli.Context) error {
 		name = host
 	}
 	config := witness.Config{Name: name, StateDir: c.String("state-dir"), Listen: c.String("listen"), Log: logger(c)}
+	if !unlock.Wait(c.Context, config.Log, func() string { return unlock.Obstacle(config.StateDir) }) {
+		return nil
+	}
 	return witness.Run(c.Context, config, func(addr string) {
 		config.Log.Info("witness is ready", "name", name, "listen", addr)
 		_, _ = daemon.SdNotify(false, daemon.SdNotifyReady)

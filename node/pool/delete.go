@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"vmctl/node/replication/checkpoint"
+	"vmctl/store/mounts"
 	"vmctl/vm/disk"
 )
 
@@ -28,6 +29,12 @@ func (m *Manager) Unreachable(ctx context.Context, path string) string {
 		}
 	} else if point := disk.MissingFstabMount(path); point != "" && disk.IsMissing(path) {
 		return point + " is in /etc/fstab, but is not mounted"
+	} else if m.Of(path) == "" {
+		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+		defer cancel()
+		if dir, _ := disk.WithinDeadline(ctx, "the key of "+path, func() (string, error) { return mounts.LockedDir(path), nil }); dir != "" {
+			return dir + " is encrypted with fscrypt, and is locked"
+		}
 	}
 	return ""
 }

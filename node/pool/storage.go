@@ -58,8 +58,8 @@ type directory struct{ path, subdirectory string }
 func (d directory) dir() string { return filepath.Join(d.path, d.subdirectory) }
 
 func (d directory) claim(context.Context) (id string, err error) {
-	if point := disk.MissingFstabMount(d.dir()); point != "" {
-		return "", fmt.Errorf("%s is in /etc/fstab, but is not mounted", point)
+	if err := checkUnlocked(d.dir()); err != nil {
+		return "", err
 	}
 	if info, err := os.Stat(d.path); err != nil || !info.IsDir() {
 		return "", cmp.Or(err, fmt.Errorf("%s is not a directory", d.path))
@@ -91,6 +91,17 @@ func (d directory) checkMountOptions() error {
 	return nil
 }
 
+// checkUnlocked fails if path only seems to be missing, because its volume is locked or not mounted.
+func checkUnlocked(path string) error {
+	if point := cmp.Or(disk.MissingFstabMount(path), disk.MissingFstabMount(filepath.Join(mounts.Resolve(path)))); point != "" {
+		return fmt.Errorf("%s is in /etc/fstab, but is not mounted", point)
+	}
+	if dir := mounts.LockedDir(path); dir != "" {
+		return fmt.Errorf("%s is encrypted with fscrypt, and is locked", dir)
+	}
+	return nil
+}
+
 func readMarker(dir string) (id string, err error) {
 	data, err := os.ReadFile(filepath.Join(dir, markerName))
 	return strings.TrimSpace(string(data)), err
@@ -102,7 +113,7 @@ func (d directory) inspect(ctx context.Context, id string) (status Status, err e
 	if id != "" {
 		switch found, err := readMarker(dir); {
 		case errors.Is(err, fs.ErrNotExist):
-			return status, fmt.Errorf("%s is missing, so its file system is probably not mounted", filepath.Join(dir, markerName))
+			return status, cmp.Or(checkUnlocked(dir), fmt.Errorf("%s is missing, so its file system is probably not mounted", filepath.Join(dir, markerName)))
 		case err != nil:
 			return status, err
 		case found != id:

@@ -13,6 +13,7 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 
 	"vmctl/node/model"
+	"vmctl/node/unlock"
 	"vmctl/node/version"
 	"vmctl/node/witness"
 )
@@ -54,6 +55,9 @@ func run(ctx context.Context, args []string) error {
 		fmt.Println("vmctl version", version.String())
 		return nil
 	case command == "vmctl witness run":
+		if !unlock.Wait(ctx, config.Log, func() string { return unlock.Obstacle(config.StateDir) }) {
+			return nil
+		}
 		return witness.Run(ctx, config, func(addr string) {
 			config.Log.Info("witness is ready", "name", config.Name, "listen", addr)
 			_, _ = daemon.SdNotify(false, daemon.SdNotifyReady)

@@ -50,7 +50,11 @@ const (
 
 // ExamineHost implements api.SupportReporter.
 func (s *Support) ExamineHost(ctx context.Context) (findings []api.Finding) {
-	for _, f := range append(doctor.ExamineHost(ctx), doctor.CheckStopOrder(ctx, s.storage.PoolLocations())...) {
+	places := doctor.SecretPlaces{Pools: s.storage.PoolLocations(), Disks: s.storage.UsedPaths()}
+	if settings, err := s.config.WithoutSecrets(); err == nil {
+		places.RuntimeDir, _ = settings["runtime-dir"].(string)
+	}
+	for _, f := range slices.Concat(doctor.ExamineHost(ctx), doctor.CheckStopOrder(ctx, places.Pools), doctor.CheckEncryption(ctx, places)) {
 		findings = append(findings, api.Finding{Grade: string(f.Grade), Subject: f.Subject, Found: f.Found, Advice: f.Advice})
 	}
 	return findings

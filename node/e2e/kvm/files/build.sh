@@ -13,7 +13,7 @@ unpack() { # DIR SUITE PACKAGES
 }
 unpack outside trixie qemu-system-x86,seabios &
 outside=$!
-storage=lvm2,thin-provisioning-tools,dmsetup,nfs-kernel-server,nfs-common,netbase
+storage=cryptsetup-bin,lvm2,thin-provisioning-tools,dmsetup,nfs-kernel-server,nfs-common,netbase
 base=base-files,busybox-static,bash,dash,coreutils,findutils,grep,sed,procps,mount,util-linux,kmod,e2fsprogs,iproute2,nftables
 unpack root "$2" "$storage","$3","$base",qemu-system-x86,qemu-utils,seabios
 wait "$outside"
@@ -31,7 +31,7 @@ gcc -shared -fPIC -O2 -o slow.so "$here/slow.c"
 version=$(ls root/lib/modules)
 depmod -b root "$version"
 # Fail early if the cloud kernel lacks a module that the storage steps load.
-modprobe -d "$PWD/root" -S "$version" --show-depends --all dm-thin-pool loop nfsd nfsv3 nfsv4 bonding 8021q >/dev/null
+modprobe -d "$PWD/root" -S "$version" --show-depends --all dm-crypt dm-thin-pool loop nfsd nfsv3 nfsv4 bonding 8021q >/dev/null
 mv "root/boot/vmlinuz-$version" kernel
 mkdir -p root/{proc,sys,run,inner,tmp,root,var/tmp} initrd/{bin,modules,proc,dev,root}
 echo "root:x:0:0:root:/root:/bin/bash" >root/etc/passwd
