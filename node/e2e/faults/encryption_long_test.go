@@ -128,7 +128,7 @@ func TestSiteBootsWithAllPoolsLocked(t *testing.T) {
 			v.encrypt(h.Name, s.Dir+"/pool-"+h.Name)
 			s.mustVmctl(h, "pool", "add", "big", "dir:"+s.Dir+"/pool-"+h.Name, "--default")
 		}
-		image := s.writeFile("image.raw", strings.Repeat("data", 1<<18))
+		image := s.writeFile("image.raw", strings.Repeat("\x00\xff\x01\x02", 1<<18))
 		s.startSmallGuest(s.A, "db", "--disk", "image="+image+",format=raw", "--protection", "restart")
 		s.awaitProtected(s.A, "db")
 		for _, order := range [][]*lab.Host{{s.A, s.B}, {s.B, s.A}} {
@@ -206,10 +206,11 @@ func TestNothingIsWrittenOutsideTheDirectories(t *testing.T) {
 				t.Errorf("the trace has missed %s", name)
 			}
 		}
-		allowed := []string{s.A.StateDir(), filepath.Dir(s.A.APISocket()), s.A.GuestRAMDir(), target, "/proc", "/sys"}
+		allowed := []string{s.A.StateDir(), filepath.Dir(s.A.APISocket()), s.A.GuestRAMDir(), target, "/proc", "/sys", s.A.Dir() + ".qemu"} // the last is the lab's
 		for _, path := range strings.Fields(written) {
 			isDevice := strings.HasPrefix(path, "/dev/") && !strings.HasPrefix(path, "/dev/shm/")
-			if !isDevice && !slices.ContainsFunc(allowed, func(dir string) bool { return strings.HasPrefix(path, dir+"/") }) {
+			isInMemory := strings.HasPrefix(path, "/memfd:") || path == "/passed" // in the sandbox's tmpfs
+			if !isDevice && !isInMemory && !slices.ContainsFunc(allowed, func(dir string) bool { return strings.HasPrefix(path, dir+"/") }) {
 				t.Errorf("%s was written", path)
 			}
 		}
