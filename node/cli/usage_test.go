@@ -238,7 +238,7 @@ func TestNoAgent(t *testing.T) {
 		"cluster init": {"shop"}, "cluster set": {"--reprotect-after", "1m"}, "cluster join": {"a:1", "--token", "T"}, "witness add": {"a:1", "--token", "T"},
 		"snapshot show": {"web", "first"}, "snapshot restore": {"web", "first"}, "snapshot clone": {"web", "first", "web2"}, "snapshot rm": {"web", "first"},
 		"backup init": {"nas", "dir:/mnt/nas"}, "backup target add": {"nas", "dir:/mnt/nas"}, "backup rm": {"web", "0123"},
-		"export": {"web", "web.vmctl"}, "vm cdrom": {"web", "eject"},
+		"export": {"web", "web.vmctl"}, "vm cdrom": {"web", "eject"}, "backup target rekey": {"nas", "--key-file", "doc.go"},
 		"vm set": {"web", "--cpus", "2"}, "vm disk resize": {"web", "disk0", "+1G"}, "vm disk move": {"web", "disk0", "/srv"},
 		"node maintenance": {"on"}, "ha timing": {"1s"},
 		"pool add": {"fast", "dir:/srv/fast"}, "vm disk add": {"web", "1G"}, "vm disk rm": {"web", "disk1"},

@@ -1,6 +1,7 @@
 package repository
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -57,4 +58,30 @@ func TestChangeKeySparesADiskThatIsSwappedIn(t *testing.T) {
 		t.Errorf("got %v, want ErrLockExpired", err)
 	}
 	got(Open(t.Context(), mounted, Options{Key: []byte("tuesday")}))(t)
+}
+
+// failingPuts fails every Put after the allowed ones.
+type failingPuts struct {
+	Backend
+	allowed int
+}
+
+func (b *failingPuts) Put(ctx context.Context, name string, data []byte) error {
+	if b.allowed--; b.allowed < 0 {
+		return ErrUnreachable
+	}
+	return b.Backend.Put(ctx, name, data)
+}
+
+func TestInterruptedKeyChangeLeavesTheOldKey(t *testing.T) {
+	t.Parallel()
+	_, backend := newRepository(t, Options{Key: []byte("old")})
+	const puts = 3 // the lock and both headers
+	for allowed := range puts + 1 {
+		r := got(Open(t.Context(), &failingPuts{backend, allowed}, Options{Key: []byte("old")}))(t)
+		if err := r.ChangeKey(t.Context(), []byte("new"), proceed); (err == nil) != (allowed == puts) {
+			t.Fatalf("after %d writes: %v", allowed, err)
+		}
+	}
+	got(Open(t.Context(), backend, Options{Key: []byte("new")}))(t)
 }
