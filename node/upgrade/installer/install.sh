@@ -1,0 +1,81 @@
+# Usage: install.sh deb|rpm download|install VERSION FILE uploaded|sources system|vmctl
+# VERSION may be a pattern, and is "none" if vmctl stays as it is. FILE holds the package, or receives it.
+set -eu
+format=$1 step=$2 version=$3 file=$4 origin=$5 scope=$6
+export LC_ALL=C DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 APT_LISTCHANGES_FRONTEND=none
+
+# Below /usr, because /var and /tmp may forbid programs.
+trial=/usr/lib/vmctl-trial
+held=
+trap 'rm -rf "$trial"; [ -z "$held" ] || apt-mark hold vmctl >/dev/null' EXIT
+rm -rf "$trial"
+mkdir "$trial"
+
+# Reads a package's files as a tar archive. A broken program must not replace the one that starts the guests' guards.
+try_program() {
+	tar -x -C "$trial" ./usr/bin/vmctl
+	"$trial/usr/bin/vmctl" doctor --config /etc/vmctl/vmctl.yaml || {
+		echo "the new program does not work on this host"
+		exit 1
+	}
+}
+
+apt_get() {
+	apt-get -qq -y --no-remove --no-install-recommends -o DPkg::Lock::Timeout=600 -o Dpkg::Use-Pty=0 \
+		-o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@"
+}
+
+apt_apply() {
+	[ "$version" = none ] || apt_get "$@" install --reinstall --allow-change-held-packages "$file"
+	# Naming the installed version keeps a later release out.
+	[ "$scope" != system ] || apt_get "$@" upgrade --with-new-pkgs "vmctl=$(dpkg-query -W -f '${Version}' vmctl)"
+}
+
+deb_download() {
+	if [ "$scope" = system ]; then
+		apt-get -qq -o Acquire::Retries=3 -o APT::Update::Error-Mode=any update
+	elif [ "$origin" = sources ]; then
+		apt-get -qq -o Acquire::Retries=3 update || true # only vmctl's own source must work
+	fi
+	if [ "$version" != none ]; then
+		if [ "$origin" = sources ]; then
+			chown _apt "$trial"
+			(cd "$trial" && apt-get -qq -o Acquire::Retries=3 -o APT::Get::AllowUnauthenticated=false download "vmctl=$version")
+			chown root "$trial"
+			install -m 600 "$trial"/vmctl_*.deb "$file"
+			sync "$file" "${file%/*}"
+		fi
+		dpkg-deb --fsys-tarfile "$file" | try_program
+	fi
+	apt_apply --download-only
+}
+
+deb_install() {
+	held=$(apt-mark showhold vmctl)
+	dpkg --force-confdef --force-confold --configure -a || true # after a power cut; apt reports what remains broken
+	apt_apply
+}
+
+dnf_apply() {
+	set -- -q -y --setopt=install_weak_deps=False --setopt=keepcache=True '--setopt=*.gpgcheck=True' "$@"
+	if [ "$version" != none ]; then
+		package=vmctl-$version verb=install
+		[ "$origin" = sources ] || package=$file
+		# Only a reinstallation restarts an agent that an earlier attempt has left running.
+		case $(rpm -q --qf '%{VERSION}' vmctl) in $version) verb=reinstall ;; esac
+		dnf "$verb" "$@" --setopt=disable_excludes=all "$package"
+	fi
+	[ "$scope" != system ] || dnf upgrade "$@" --exclude=vmctl
+}
+
+rpm_download() {
+	dnf_apply --refresh --downloadonly '--setopt=*.skip_if_unavailable='"$([ "$scope" = system ] && echo False || echo True)"
+	# dnf checks a signature only when it installs, so a program from the sources must not run yet.
+	if [ "$version" != none ] && [ "$origin" = uploaded ] && command -v tar >/dev/null; then
+		rpm2archive - <"$file" | gzip -d | try_program
+	fi
+}
+
+rpm_install() { dnf_apply '--setopt=*.metadata_expire=never' '--setopt=*.skip_if_unavailable=True'; }
+
+"${format}_$step"
