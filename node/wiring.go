@@ -40,6 +40,7 @@ import (
 	"vmctl/node/service/storage"
 	"vmctl/node/service/topology"
 	"vmctl/node/service/transfer"
+	"vmctl/node/service/upgrades"
 	"vmctl/node/service/uplinks"
 	"vmctl/node/systemd"
 	"vmctl/node/transport"
@@ -78,7 +79,7 @@ func (n *Node) wire(ctx context.Context) (err error) {
 	}
 	for _, step := range []func(context.Context, *parts) error{
 		n.wireEvents, n.wireCluster, n.wirePlatform, n.wireGuests, n.wireNetworks, n.wireHost,
-		n.wireMembership, n.wireCommands, n.wireBackups, n.wireMonitoring,
+		n.wireMembership, n.wireCommands, n.wireBackups, n.wireMonitoring, n.wireUpgrades,
 	} {
 		if err := step(ctx, &p); err != nil {
 			return err
@@ -386,6 +387,14 @@ func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 	if n.config.Metrics != "" {
 		n.run((&metrics.Server{Addr: n.config.Metrics, Source: usage.WithCachedStats(), Alarm: n.alarm("metrics"), Log: n.log}).Run)
 	}
+	return nil
+}
+
+func (n *Node) wireUpgrades(_ context.Context, p *parts) error {
+	upgrader := upgrades.New(n.base, n.db, api.NewClient(n.APISocketPath()), n.config.RuntimeDir, n.config.Version, n.config.BootID)
+	n.backend.Upgrader = upgrader
+	upgrader.AddRecoverer(p.recoverers)
+	n.run(upgrader.Run)
 	return nil
 }
 

@@ -6,7 +6,7 @@ import (
 )
 
 // Version is the wire version of this build. MinVersion is the oldest version that it supports:
-// that of the previous release, so that nodes can be upgraded one at a time.
+// that of release 0.3.0. It must not rise, because a shared witness serves every release in the field.
 const (
 	Version    = 2
 	MinVersion = 2

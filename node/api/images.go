@@ -79,7 +79,9 @@ func (c *Client) RemoveImage(ctx context.Context, nameOrURL string) error {
 const uploadPath = "/v1/images/upload"
 
 // IsUpload reports whether a request's body is a file, which must be streamed and has no size limit.
-func IsUpload(r *http.Request) bool { return r.Method == http.MethodPut && r.URL.Path == uploadPath }
+func IsUpload(r *http.Request) bool {
+	return r.Method == http.MethodPut && (r.URL.Path == uploadPath || r.URL.Path == packageUploadPath)
+}
 
 // ImageUploader receives files.
 type ImageUploader interface {

@@ -147,6 +147,13 @@ func Routes() []Route {
 		{"DELETE /v1/images", Administer, "remove an image", "name", returnsJSON((*Backend).removeImage)},
 	}), optional(func(b *Backend) bool { return b.Uploader != nil }, []Route{
 		{"PUT " + uploadPath, Administer, "upload an image; the request body is the file", "name", returnsJSON((*Backend).uploadImage)},
+	}), optional(func(b *Backend) bool { return b.Upgrader != nil }, []Route{
+		{"GET /v1/upgrade", Look, "show the latest upgrade plan", "", returnsJSON((*Backend).showUpgrade)},
+		{"GET /v1/upgrade/host", Administer, "show this node's part of the upgrade plan", "check?", returnsJSON((*Backend).showHostUpgrade)},
+		{"PUT " + packageUploadPath, Administer, "upload a package of vmctl; the request body is the file", "", returnsJSON((*Backend).uploadPackage)},
+		{"POST /v1/upgrade", Administer, "start an upgrade of all nodes", "", exchangesJSON((*Backend).startUpgrade)},
+		{"POST /v1/upgrade/pause", Administer, "pause or drop the upgrade plan", "", exchangesJSON((*Backend).pauseUpgrade)},
+		{"POST /v1/upgrade/resume", Administer, "resume the upgrade plan", "", returnsJSON((*Backend).resumeUpgrade)},
 	}), optional(func(b *Backend) bool { return b.HostDevices != nil }, []Route{
 		{"GET /v1/devices", Look, "list the mappings of host devices", "", returnsJSON((*Backend).listDevices)},
 		{"GET /v1/devices/scan", Administer, "list the hardware that is plugged into all nodes", "", returnsJSON((*Backend).scanDevices)},

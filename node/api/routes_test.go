@@ -77,7 +77,7 @@ func panickingBackend() *Backend {
 	return &Backend{
 		Machines: all, Operator: all, Observer: all, Snapshotter: all, Backups: all, Exporter: all, Measurer: all, Historian: all, Images: all,
 		Uploader: all, HostDevices: all, Editor: all, Placer: all, Cloner: all, Support: all, Logins: all, Jobs: &JobList{},
-		Pending: all, Selftester: all, Driller: all, Hosts: hosts, Log: slog.New(slog.DiscardHandler),
+		Pending: all, Selftester: all, Driller: all, Upgrader: struct{ Upgrader }{}, Hosts: hosts, Log: slog.New(slog.DiscardHandler),
 	}
 }
 

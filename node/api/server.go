@@ -63,6 +63,7 @@ type Backend struct {
 	Placer      GuestPlacer
 	Selftester  Selftester
 	Driller     Driller
+	Upgrader    Upgrader
 	Pending     PendingChangeManager
 	Cloner      GuestCloner
 	Support     SupportReporter

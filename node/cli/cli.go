@@ -70,7 +70,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		Commands: setUsageHandlers(withConnection("", []*cli.Command{
 			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshotCommand(), backupCommand(),
 			exportCommand(), importCommand(), imageCommand(), poolCommand(), deviceCommand(), applyCommand(),
-			migrateCommand(), haCommand(), ftCommand(),
+			migrateCommand(), haCommand(), ftCommand(), upgradeCommand(),
 			eventsCommand(), statusCommand(), jobCommand(), topCommand(), balanceCommand(), webConsoleCommand(),
 			remoteCommand(), doctorCommand(), selftestCommand(), supportCommand(), guardCommand(), senderCommand(), watchdogCommand(),
 		})),

@@ -64,6 +64,7 @@ var rules = map[Kind]rule{
 	Create:          {noun: "creation", doing: "it is being created"},
 	Clone:           {noun: "cloning", doing: "it is being cloned"},
 	Import:          {noun: "import", doing: "it is being imported"},
+	Upgrade:         {noun: "upgrade"},
 	Export:          {noun: "export"},
 	Drain:           {noun: "drain"},
 }

@@ -37,6 +37,8 @@ const (
 	Import Kind = "import"
 	Export Kind = "export"
 	Drain  Kind = "drain"
+
+	Upgrade Kind = "upgrade" // this host's part of the site's plan
 )
 
 // The kinds that are never stored, because an interruption leaves nothing to complete.

@@ -51,6 +51,9 @@ func phaseOf(holder operation.Holder) string {
 
 // AbandonJob drops the stored operations of a job that no request stands for, and reports whether there was one.
 func (s *Service) AbandonJob(id string) (found bool, _ error) {
+	if onHost, _ := s.Guests.HostOperations(); onHost.Has(operation.Record{ID: id, Kind: operation.Upgrade}.Is) {
+		return true, api.Errorf(api.Conflict, "cancel job %s: it is the site's upgrade", id).WithHint("Use `vmctl upgrade pause --drop`.")
+	}
 	for _, g := range s.Guests.ListInvolved() {
 		isHere, err := g.AbandonOperation(id)
 		if found = found || isHere; err != nil {
