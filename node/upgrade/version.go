@@ -3,6 +3,7 @@ package upgrade
 import (
 	"cmp"
 	"fmt"
+	"path"
 	"regexp"
 	"slices"
 	"strconv"
@@ -42,6 +43,12 @@ func HasReached(running, stage string) bool {
 	have, err := parseVersion(running)
 	want, stageErr := parseVersion(strings.Replace(stage, "*", "0-alpha", 1))
 	return err == nil && stageErr == nil && have.compare(want) >= 0
+}
+
+// HasPassed reports whether the installation of a stage would be a downgrade.
+func HasPassed(running, stage string) bool {
+	isOfStage, _ := path.Match(stage, strings.TrimPrefix(running, "v"))
+	return HasReached(running, stage) && !isOfStage
 }
 
 // Stages returns the versions that all hosts install in turn, because a release works only with its neighbours. One

@@ -24,7 +24,7 @@ func TestStages(t *testing.T) {
 			t.Errorf("%q: got %q, %v", c, got, err)
 		}
 	}
-	if !HasReached("0.5.0", "0.5.*") || HasReached("0.4.9", "0.5.*") {
+	if !HasReached("0.5.0", "0.5.*") || HasReached("0.4.9", "0.5.*") || HasPassed("0.5.2", "0.5.*") || !HasPassed("0.6.0", "0.5.*") {
 		t.Error("a pattern does not stand for its release")
 	}
 }

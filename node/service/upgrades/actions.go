@@ -68,8 +68,8 @@ func taskID(p upgrade.Progress) string {
 
 func taskOf(f upgrade.Facts) installer.Task {
 	task := installer.Task{ID: taskID(f.Own), Installs: f.Own.Step == upgrade.Installing, System: f.Plan.UpgradesSystem(f.Own.Stage)}
-	if f.Own.NeedsPackage {
-		task.Version, task.Package = f.Plan.Stages[f.Own.Stage], f.Plan.Package
+	if stage := f.Plan.Stages[f.Own.Stage]; f.Own.NeedsPackage && !upgrade.HasPassed(f.Version, stage) { // a user may have been quicker
+		task.Version, task.Package = stage, f.Plan.Package
 	}
 	return task
 }

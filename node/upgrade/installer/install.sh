@@ -25,10 +25,17 @@ apt_get() {
 		-o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@"
 }
 
+installed() { dpkg-query -W -f '${Version}' vmctl; }
+
 apt_apply() {
-	[ "$version" = none ] || apt_get "$@" install --reinstall --allow-change-held-packages "$file"
+	if [ "$version" != none ]; then
+		again=
+		# To apt, a repaired build of the installed version may be a downgrade.
+		[ "$(installed)" != "$(dpkg-deb -f "$file" Version)" ] || again='--reinstall --allow-downgrades'
+		apt_get "$@" install $again --allow-change-held-packages "$file"
+	fi
 	# Naming the installed version keeps a later release out.
-	[ "$scope" != system ] || apt_get "$@" upgrade --with-new-pkgs "vmctl=$(dpkg-query -W -f '${Version}' vmctl)"
+	[ "$scope" != system ] || apt_get "$@" upgrade --with-new-pkgs "vmctl=$(installed)"
 }
 
 deb_download() {
