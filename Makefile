@@ -192,7 +192,7 @@ E2E_PARTS = $(addprefix e2e-long-,$(foreach name,$(filter-out $(APART),$(notdir 
 e2e-long:
 	@packaging/testenv/parts.sh run $(E2E_PARTS)
 
-e2e-long-%: PACKAGES += systemd-container qemu-user-static qemu-block-extra ceph-common ceph-mon ceph-osd
+e2e-long-%: PACKAGES += gnupg apt-utils createrepo-c systemd-container qemu-user-static qemu-block-extra ceph-common ceph-mon ceph-osd
 e2e-long-%: package = $(or $(filter %/$(basename $*),$(E2E_LONG)),$(error no end-to-end package is named $(basename $*)))
 e2e-long-%: share = $(or $(subst of,~,$(subst .,,$(suffix $*))),1~1)
 e2e-long-%: guest newer-qemu s3 prometheus etcd sshd

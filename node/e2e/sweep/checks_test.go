@@ -65,9 +65,10 @@ func (s *site) observe(ctx context.Context) (v view, _ error) {
 		}
 	}
 	for _, status := range statuses {
-		if err := cmp.Or(checkAgreement(status, statuses[0]), s.checkHealth(status, len(v.facts) > 0)); err != nil {
+		if err := cmp.Or(checkAgreement(status, statuses[0]), s.checkHealth(status, len(v.inMaintenance()) > 0)); err != nil {
 			return v, err
 		}
+		v.facts[status.Node.Name+"/version"] = status.Node.Version
 	}
 	if jobs, err := s.clients[s.A].Jobs(ctx); err != nil || len(jobs) > 0 {
 		return v, cmp.Or(err, fmt.Errorf("jobs remain: %+v", jobs))
@@ -450,7 +451,7 @@ func (s *site) empty(ctx context.Context, v view) error {
 		return fmt.Errorf("remove the backup target: %w", err)
 	}
 	if _, err := s.settle(ctx, func(f facts) error {
-		if len(f) > 0 {
+		if len(f) > len(s.Nodes()) { // each host has its version
 			return fmt.Errorf("removed guests remain: %v", f)
 		}
 		return cmp.Or(s.removeSnapshots(ctx), s.checkFiles(view{}), s.checkNoProcesses(ctx))

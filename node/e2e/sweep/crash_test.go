@@ -186,6 +186,11 @@ func (s *site) run(ctx context.Context, c crash) ([]point, error) {
 	if <-r.done; requestCtx.Err() != nil && r.err != nil {
 		return points, fmt.Errorf("the request does not return: %w", r.err)
 	}
+	if resume := c.operation.resume; resume != nil {
+		if err := resume(ctx, call); err != nil {
+			return points, err
+		}
+	}
 	if err := s.check(ctx, expect); err != nil || isReached || c.point == "" {
 		return points, err
 	}

@@ -36,6 +36,7 @@ func TestMain(m *testing.M) {
 		os.Exit(member.Main(os.Stdin, os.Stderr))
 	case os.Args[1] == "node":
 		store.BeforeCommit, wire.BeforeSend = announceCommit, announceMessage
+		actAsInstalledAgent()
 	}
 	os.Exit(cli.Main(os.Args, os.Stdin, os.Stdout, os.Stderr))
 }

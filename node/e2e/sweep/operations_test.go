@@ -25,6 +25,7 @@ type operation struct {
 	prepare []step // precede the request, and are not interrupted in the sweep
 	lead    step   // precedes the request as well, but the site does not come to rest after it
 	request step
+	resume  step // follows the fault, if the operation halts for a person by design
 	changes func(*call) facts
 }
 
@@ -49,7 +50,8 @@ type call struct {
 	unused      string // an ID for a new guest, or a suffix for a new name
 	size        guestSize
 	growth      int64
-	captured    span // when prepare took a snapshot, export or backup
+	version     string // of an upgrade
+	captured    span   // when prepare took a snapshot, export or backup
 }
 
 const dataDiskSize = 1 << 20
@@ -87,6 +89,7 @@ var operations = []operation{
 		return createsCopy(yes)(c).with(facts{c.unused + "/owner": c.destination})
 	}},
 	{name: "import", copies: true, prepare: []step{export}, request: importGuest, changes: createsCopy("")},
+	{name: "upgrade", lead: stagePackages, request: upgradeSite, resume: resumeUpgrade, changes: upgradesAllHosts},
 	{name: "rename", request: renameGuest, changes: func(c *call) facts { return facts{c.id: c.id + "-" + c.unused} }},
 	{name: "protect", level: specs.ProtectNone, request: setLevel(specs.ProtectRestart), changes: sets("/level", specs.ProtectRestart)},
 	{name: "unprotect", request: setLevel(specs.ProtectNone), changes: sets("/level", specs.ProtectNone)},

@@ -23,6 +23,7 @@ import (
 // container's systemd from the test machine's. The overlay is mounted in a private mount namespace,
 // so that it disappears with the container.
 const bootScript = `tree=$1 state=$2 name=$3 groups=$4; shift 4
+for d in $groups; do [ ! -d "$d" ] || find "$d" -depth -type d -delete || true; done # those of an earlier boot
 for d in $groups; do mkdir -p "$d" && echo $$ >"$d/cgroup.procs"; done
 mkdir -p "$state/upper" "$state/work" "$state/root"
 mount -t overlay -o "lowerdir=$tree,upperdir=$state/upper,workdir=$state/work" overlay "$state/root"
@@ -35,6 +36,8 @@ type Host struct {
 	*lab.Host
 	RootFS string   // read-only lower layer; see BuildRootFS
 	Binds  []string // bind mounts from the test machine, in systemd-nspawn's FROM:TO syntax
+
+	nspawn *exec.Cmd
 }
 
 // OverlayUpperDir returns the writable upper layer of the host's overlay file system. Add files to
@@ -52,7 +55,23 @@ func (h *Host) Boot(ctx context.Context) error {
 	cmd := exec.Command("nsenter", args...)
 	// Use pure cgroup v2, as current hosts do, whatever the test machine uses.
 	cmd.Env = append(os.Environ(), "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1", "SYSTEMD_NSPAWN_LOCK=0")
-	return errors.Join(h.PlugNetwork(ctx), h.StartCommandAsAgent(cmd))
+	h.nspawn = cmd
+	return errors.Join(os.MkdirAll(filepath.Dir(h.APISocket()), 0o755), h.PlugNetwork(ctx), h.StartCommandAsAgent(cmd))
+}
+
+// exitReboot is the exit code with which systemd-nspawn asks to be started again.
+const exitReboot = 133
+
+// CompleteReboot boots the host if it has shut down in order to reboot.
+func (h *Host) CompleteReboot(ctx context.Context) error {
+	select {
+	case <-h.AgentExited():
+		if h.nspawn.ProcessState.ExitCode() == exitReboot {
+			return errors.Join(h.PowerCut(ctx), h.Boot(ctx))
+		}
+	default:
+	}
+	return nil
 }
 
 // cgroups returns the paths of the host's cgroups, one in each hierarchy that systemd uses.
