@@ -65,6 +65,7 @@ type Backend struct {
 	Placer      GuestPlacer
 	Selftester  Selftester
 	Driller     Driller
+	Upgrader    Upgrader
 	Pending     PendingChangeManager
 	Cloner      GuestCloner
 	Support     SupportReporter

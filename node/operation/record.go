@@ -38,6 +38,8 @@ const (
 	Export Kind = "export"
 	Drain  Kind = "drain"
 	Rekey  Kind = "rekey" // of a backup target
+
+	Upgrade Kind = "upgrade" // this host's part of the site's plan
 )
 
 // The kinds that are never stored, because an interruption leaves nothing to complete.

@@ -197,6 +197,11 @@ func (s *site) run(ctx context.Context, c crash) ([]point, error) {
 			return points, err
 		}
 	}
+	if resume := c.operation.resume; resume != nil {
+		if err := resume(ctx, call); err != nil {
+			return points, err
+		}
+	}
 	if err := s.check(ctx, expect); err != nil || isReached || c.point == "" {
 		return points, err
 	}

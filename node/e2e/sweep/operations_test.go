@@ -25,6 +25,7 @@ type operation struct {
 	prepare []step // precede the request, and are not interrupted in the sweep
 	lead    step   // precedes the request as well, but the site does not come to rest after it
 	request step
+	resume  step // follows the fault, if the operation halts for a person by design
 	changes func(*call) facts
 	// readmit is set if the last node is off from the lead on. It follows the fault, and brings that node back.
 	readmit func(_ context.Context, _ *call, hasSucceeded bool) error
@@ -51,8 +52,9 @@ type call struct {
 	unused      string // an ID for a new guest, or a suffix for a new name
 	size        guestSize
 	growth      int64
-	before      facts // in the sweep
-	captured    span  // when prepare took a snapshot, export or backup
+	before      facts  // in the sweep
+	version     string // of an upgrade
+	captured    span   // when prepare took a snapshot, export or backup
 }
 
 const dataDiskSize = 1 << 20
@@ -93,6 +95,7 @@ var operations = []operation{
 	{name: "rotate-keys", request: rotateKeys, changes: rotatesOnce},
 	{name: "revoke", lead: stealLastNode, request: revokeLastNode, readmit: readmitLastNode, changes: func(*call) facts { return nil }},
 	{name: "rekey", prepare: []step{backUp}, lead: nothing, request: rekey, changes: func(*call) facts { return facts{rekeyedFact: yes} }},
+	{name: "upgrade", lead: stagePackages, request: upgradeSite, resume: resumeUpgrade, changes: upgradesAllHosts},
 	{name: "rename", request: renameGuest, changes: func(c *call) facts { return facts{c.id: c.id + "-" + c.unused} }},
 	{name: "protect", level: specs.ProtectNone, request: setLevel(specs.ProtectRestart), changes: sets("/level", specs.ProtectRestart)},
 	{name: "unprotect", request: setLevel(specs.ProtectNone), changes: sets("/level", specs.ProtectNone)},
