@@ -41,7 +41,9 @@ func (s *site) checkLUKS() {
 	}
 	volumes := s.shell("swapoff /dev/mapper/luks-swap; lvs --options lv_uuid locked-vg")
 
-	s.must(errors.Join(s.B.PowerCut(s.Context()), s.A.PowerCut(s.Context())))
+	s.must(s.B.PowerCut(s.Context()))
+	s.expectWritingOn(s.A, "loss of the replica", time.Now()) // so the locked pool will have the only current copy
+	s.must(s.A.PowerCut(s.Context()))
 	s.shell(`umount %s; vgchange --activate n locked-vg; export DM_DISABLE_UDEV=1; cryptsetup close luks-state; cryptsetup close luks-thin
 		mkdir -p $(dirname %s)`, s.A.StateDir(), s.A.APISocket())
 	s.must(s.A.StartAgentNoWait())
@@ -55,8 +57,9 @@ func (s *site) checkLUKS() {
 	s.Log(s.awaitAlarm(s.A, "pool-unavailable", true))
 	s.must(s.A.PowerCut(s.Context()))
 	s.must(errors.Join(s.A.PowerOn(s.Context()), s.B.PowerOn(s.Context())))
-	s.expectWritingOn(s.B, "boot with a locked pool", time.Now())
+	s.Log(s.awaitAlarm(s.A, "guest-failed", true))
 	s.shell(open, "thin")
+	s.expectWritingOn(s.A, "unlocking of the pool", time.Now())
 	s.awaitAlarm(s.A, "pool-unavailable", false)
 	thinSite{s}.verifyReplica()
 	s.expectBoots(2)
