@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -38,12 +39,23 @@ func (g *Guest) damageOf(ctx context.Context, disks []specs.Disk) (string, error
 		case ctx.Err() != nil:
 			return "", context.Cause(ctx)
 		case errors.Is(err, disk.ErrDamaged) || disk.IsStorageFailure(err):
-			return fmt.Sprintf("disk %s: %v", d.Name, err), nil
+			return cmp.Or(g.unreachableDisk(ctx, d), fmt.Sprintf("disk %s: %v", d.Name, err)), nil
 		case err != nil:
 			return "", fmt.Errorf("examine disk %s: %w", d.Name, err)
 		}
 	}
 	return "", nil
+}
+
+// unreachableDisk describes the first of the disks whose storage is locked or away, or returns "". Its image is probably
+// intact, so nobody must be told to give it up.
+func (g *Guest) unreachableDisk(ctx context.Context, disks ...specs.Disk) string {
+	for _, d := range disks {
+		if problem := g.host.Pools.Unreachable(ctx, g.DiskFile(d).Path); problem != "" {
+			return fmt.Sprintf("disk %s: %s; unlock, mount or repair that storage", d.Name, problem)
+		}
+	}
+	return ""
 }
 
 // suspect stands in Guest.intactImages for an image that must be checked although nothing has written to it.
@@ -79,6 +91,13 @@ func (g *Guest) RefuseIfDamaged(ctx context.Context, attempt string, disks []spe
 	damage, err := g.damageOf(ctx, disks)
 	if damage == "" {
 		return err
+	}
+	if unreachable := g.unreachableDisk(ctx, disks...); unreachable != "" {
+		refusal := g.refusal(attempt, "node %s cannot reach %s", g.NodeName(), unreachable)
+		if !g.isReplicaEligible(ctx) {
+			return refusal
+		}
+		return refusal.WithHint("Or move the guest to its replica with `vmctl migrate %s`.", g.Name())
 	}
 	refusal := g.refusal(attempt, "an image is not intact on node %s: %s", g.NodeName(), damage)
 	if !g.isReplicaEligible(ctx) {

@@ -286,6 +286,9 @@ func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
 			if err == nil {
 				return errYielded
 			}
+			if unreachable := g.unreachableDisk(ctx, g.Spec().LocalDisks()...); unreachable != "" {
+				return fmt.Errorf("start %s: %w: %s. The guest cannot fail over, because %w", g.Name(), vm.ErrMissingPrerequisite, unreachable, err)
+			}
 			return fmt.Errorf("start %s: %w: a disk has failed: %s. The guest cannot fail over, because %w. "+
 				"To give up the replica and start from this node's disks, run `vmctl vm set %[1]s --protection none`",
 				g.Name(), vm.ErrMissingPrerequisite, failure, err)
@@ -308,7 +311,7 @@ func (g *Guest) probeDisks(ctx context.Context) string {
 			g.host.Pools.ProblemAt(probeCtx, path) // activates the volume after a reboot
 		}
 		if err := disk.ProbeImage(probeCtx, g.DiskFile(d).Path, false); disk.IsStorageFailure(err) && ctx.Err() == nil {
-			return err.Error()
+			return cmp.Or(g.unreachableDisk(ctx, d), err.Error())
 		}
 	}
 	return ""

@@ -10,7 +10,6 @@ import (
 	"slices"
 
 	"vmctl/node/replication/checkpoint"
-	"vmctl/store/mounts"
 	"vmctl/vm/disk"
 )
 
@@ -32,9 +31,8 @@ func (m *Manager) Unreachable(ctx context.Context, path string) string {
 	} else if m.Of(path) == "" {
 		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 		defer cancel()
-		if dir, _ := disk.WithinDeadline(ctx, "the key of "+path, func() (string, error) { return mounts.LockedDir(path), nil }); dir != "" {
-			return dir + " is encrypted with fscrypt, and is locked"
-		}
+		why, _ := disk.WithinDeadline(ctx, "the volume of "+path, func() (string, error) { return disk.WhyHidden(path), nil })
+		return why
 	}
 	return ""
 }

@@ -116,7 +116,7 @@ func (f UserSuppliedDiskFile) IsInSpec(spec specs.Spec) bool {
 // file. The file must be unchanged since it became outdated, or have been deleted from a directory
 // that still exists.
 func (f UserSuppliedDiskFile) IsSafeToOverwrite() bool {
-	if f.Path != "" && disk.IsMissing(f.Path) {
+	if f.Path != "" && disk.IsDeleted(f.Path) {
 		return !disk.IsHostDevice(f.Path) && !disk.IsMissing(filepath.Dir(disk.FollowSymlinks(f.Path)))
 	}
 	return f.Fingerprint != "" && f.Fingerprint == disk.SizeAndMtimeStamp(f.Path)

@@ -263,6 +263,9 @@ func (s *Secondary) rescueDiverged(name string, isWanted bool) error {
 		if !isWanted && !s.Diverged.leadsToUnreplicatedWrites(local.Retained) && !hasUndoneWrites || isUserFile && !local.Retained.AwaitsAlteration() {
 			return s.Diverged.endRetention(removed)
 		}
+		if why := s.host.whyHidden(s.replicaImage(name)); why != "" {
+			return errors.New(why)
+		}
 		err := errors.New("a thin volume or a path= file cannot be set aside")
 		if !isUserFile && !disk.IsThinVolume(s.replicaImage(name)) {
 			err = disk.DurableRenameNoReplace(s.replicaImage(name), image)

@@ -61,11 +61,11 @@ func (s *DivergedStore) exportSources(chain []uint64, name string) (base string,
 
 // currentImage returns the path of this node's raw image of a disk, or "".
 func (s *DivergedStore) currentImage(name string) string {
-	if image := s.replicaImage(name); hasDisk(s.guest.State().LocalState().Disks, name) && !disk.IsMissing(image) {
+	if image := s.replicaImage(name); hasDisk(s.guest.State().LocalState().Disks, name) && !disk.IsDeleted(image) {
 		return image
 	}
 	for _, d := range s.guest.Spec().Disks {
-		if file := s.guest.DiskFile(d); d.Name == name && file.Format == specs.FormatRaw && !disk.IsMissing(file.Path) {
+		if file := s.guest.DiskFile(d); d.Name == name && file.Format == specs.FormatRaw && !disk.IsDeleted(file.Path) {
 			return file.Path
 		}
 	}

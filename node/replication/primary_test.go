@@ -30,7 +30,6 @@ func newTestService(g *statetest.Guest, ramDir string) *Service {
 		RAMDir: ramDir, DB: g.Host.DB, Journal: journal, Alarms: g.EventFixture.Alarms, Peers: g.Peers, Guests: &fakeGuests{},
 		Runner: &run.Runner{Core: &statetest.FakeLeaseCore{}, Journal: journal, Log: slog.New(slog.DiscardHandler)},
 	})
-	service.unmountedMountPoint = func(string) string { return "" }
 	return service
 }
 

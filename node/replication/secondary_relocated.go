@@ -31,7 +31,7 @@ func (s *Secondary) isExternal(d records.RelocatedDisk) bool {
 // deviceWait is how long after the host's boot a missing block device counts as late rather than lost.
 const deviceWait = 5 * time.Minute
 
-// unmountedDisk describes a disk whose file system is not mounted yet, or returns "". Creating a
+// unmountedDisk describes a disk whose volume is locked or not mounted yet, or returns "". Creating a
 // new image there would fill the wrong file system, and the mount would later hide the image.
 func (s *Secondary) unmountedDisk() string {
 	local := s.guest.State().LocalState()
@@ -51,14 +51,14 @@ func (s *Secondary) unmountedDisk() string {
 		} else if !errors.Is(err, os.ErrNotExist) {
 			continue
 		}
-		if disk.IsHostDevice(d.Path) && time.Duration(boottime.NowNS()) < deviceWait {
-			return fmt.Sprintf("disk %s: the device %s has not appeared yet", d.Name, d.Path)
-		}
 		if problem := s.host.Pools.ProblemAt(context.Background(), d.Path); problem != "" {
 			return fmt.Sprintf("disk %s: %s", d.Name, problem)
 		}
-		if point := s.host.unmountedMountPoint(d.Path); point != "" {
-			return fmt.Sprintf("disk %s: %s is in /etc/fstab and not mounted", d.Name, point)
+		if why := s.host.whyHidden(d.Path); why != "" {
+			return fmt.Sprintf("disk %s: %s", d.Name, why)
+		}
+		if disk.IsHostDevice(d.Path) && time.Duration(boottime.NowNS()) < deviceWait {
+			return fmt.Sprintf("disk %s: the device %s has not appeared yet", d.Name, d.Path)
 		}
 	}
 	return ""

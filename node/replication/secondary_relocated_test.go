@@ -166,17 +166,17 @@ func TestReplicaWaitsForItsFileSystem(t *testing.T) {
 	}
 	s.Close()
 	mounted := false
-	s.host.unmountedMountPoint = func(string) string {
+	s.host.whyHidden = func(string) string {
 		if mounted {
 			return ""
 		}
-		return dir
+		return dir + " is not mounted"
 	}
 	away := filepath.Join(t.TempDir(), "web-d1.raw")
 	if err := os.Rename(s.replicaDisk("d1"), away); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.open(t.Context()); !errors.Is(err, vm.ErrMissingPrerequisite) || !strings.Contains(err.Error(), dir+" is in /etc/fstab and not mounted") {
+	if _, err := s.open(t.Context()); !errors.Is(err, vm.ErrMissingPrerequisite) || !strings.Contains(err.Error(), dir+" is not mounted") {
 		t.Errorf("opening without the file system mounted: %v", err)
 	}
 	if _, err := s.prepare(t.Context(), "b", request); err == nil || !strings.Contains(err.Error(), "not mounted") {

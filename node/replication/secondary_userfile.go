@@ -160,6 +160,9 @@ func (s *Secondary) retainDiverged(f records.UserSuppliedDiskFile, epoch uint64)
 	if disk.IsHostDevice(target) {
 		return false, nil
 	}
+	if why := s.host.whyHidden(target); why != "" {
+		return false, fmt.Errorf("keep the former owner's disk %s: %s", f.Path, why)
+	}
 	if disk.IsMissing(preserved) {
 		if disk.IsMissing(target) {
 			return true, nil

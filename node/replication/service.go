@@ -88,22 +88,20 @@ type Service struct {
 	compatLoader  *compatLoader
 	bandwidth     *replica.BandwidthArbiter        // shares the network among guests
 	pauses        *checkpoint.GuestPauseSerializer // staggers the guests' pauses
-	// unmountedMountPoint returns the mount point of the file system that should contain path if that file
-	// system is not mounted, and "" otherwise.
-	unmountedMountPoint func(path string) string
+	whyHidden     func(path string) string         // disk.WhyHidden
 }
 
 // NewService returns the Service of a node.
 func NewService(deps NodeDeps) *Service {
 	env := vm.QEMUCompatCheckEnv{Host: deps.Runner.Host, RuntimeDir: deps.RuntimeDir, RAMDir: deps.RAMDir}
 	return &Service{
-		NodeDeps:            deps,
-		compatEnv:           env,
-		compatChecker:       newCompatChecker(deps.QEMU),
-		compatLoader:        newCompatLoader(env, deps.QEMU),
-		bandwidth:           replica.NewBandwidthArbiter(),
-		pauses:              checkpoint.NewGuestPauseSerializer(runtime.NumCPU()),
-		unmountedMountPoint: disk.MissingFstabMount,
+		NodeDeps:      deps,
+		compatEnv:     env,
+		compatChecker: newCompatChecker(deps.QEMU),
+		compatLoader:  newCompatLoader(env, deps.QEMU),
+		bandwidth:     replica.NewBandwidthArbiter(),
+		pauses:        checkpoint.NewGuestPauseSerializer(runtime.NumCPU()),
+		whyHidden:     disk.WhyHidden,
 	}
 }
 

@@ -164,6 +164,9 @@ func (m *Mover) planReturn(ctx context.Context, g *guest.Guest, i int,
 
 // checkReplaceable returns an error if the file at path cannot be replaced by a disk.
 func (m *Mover) checkReplaceable(g *guest.Guest, path string) error {
+	if why := disk.WhyHidden(path); why != "" {
+		return errors.New(why)
+	}
 	if _, err := os.Stat(filepath.Dir(disk.FollowSymlinks(path))); err != nil {
 		return fmt.Errorf("look for the directory on node %s: %w", m.Node, err)
 	}
