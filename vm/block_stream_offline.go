@@ -1,7 +1,6 @@
 package vm
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -50,7 +49,7 @@ func (s OfflineStream) StreamFromBacking(ctx context.Context, diskName, path str
 
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	var stderr bytes.Buffer
+	var stderr sandbox.Output
 	qemu, err := sandbox.Tool{
 		Program: s.QEMU,
 		Args: []string{"-nodefaults", "-no-user-config", "-display", "none", "-machine", "none", "-sandbox", seccompOptions,

@@ -80,7 +80,7 @@ func (t UntrustedImageConverter) runLimited(ctx context.Context, s *SourceImage,
 	if opensRBD(args[len(args)-1]) { // librbd starts dozens of threads
 		memoryLimit += maxMemory
 	}
-	var stderr bytes.Buffer
+	var stderr sandbox.Output
 	access.Inherited, access.Read = g.files, slices.Concat(access.Read, g.named)
 	tool := sandbox.Tool{Program: cmp.Or(t.Path, "qemu-img"), Args: args, Access: access, Stdout: stdout, Stderr: &stderr, MaxMemory: memoryLimit}
 	if args[0] == "info" {
@@ -191,7 +191,7 @@ func (t UntrustedImageConverter) checkLayer(ctx context.Context, s SourceImage) 
 
 // runJSON runs qemu-img and decodes its JSON output, which qemu-img may also print when it fails.
 func (t UntrustedImageConverter) runJSON(ctx context.Context, s SourceImage, result any, args ...string) (code int, err error) {
-	var out bytes.Buffer
+	out := sandbox.Output{Limit: maxReport}
 	code, err = t.runLimited(ctx, &s, sandbox.Access{}, &out, args...)
 	if json.Unmarshal(out.Bytes(), result) == nil {
 		err = nil

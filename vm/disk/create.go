@@ -251,7 +251,7 @@ func (t QEMUImg) WriteContents(ctx context.Context, path, format string, offset 
 	access.Inherited = []*os.File{source}
 	write := fmt.Sprintf("write -q -s %s %d %d", sandbox.InheritedPath(0), offset, len(data))
 	args := []string{"-f", format, "-c", write, "-c", "flush", qemuName(path)}
-	var out bytes.Buffer
+	var out sandbox.Output
 	if err := (sandbox.Tool{Program: t.sibling("qemu-io"), Args: args, Access: access, Stdout: &out, Stderr: &out}).Run(ctx); err != nil {
 		return fmt.Errorf("write to disk %s: qemu-io: %w: %s", path, err, bytes.TrimSpace(out.Bytes()))
 	}

@@ -139,7 +139,7 @@ func deviceUsers(sysfsDir string) (users []string) {
 // describeContents returns a human-readable summary of what is on a disk.
 func describeContents(ctx context.Context, path, sysfsDir string) (lines []string) {
 	probe := func(path string) string {
-		var out strings.Builder
+		var out sandbox.Output
 		access := sandbox.Access{Read: []string{path}, Generated: map[string][]byte{path: nil}} // blkid opens only what it can stat
 		blkid := sandbox.Tool{Program: "blkid", Args: []string{"-p", "-o", "export", path}, Access: access, Stdout: &out}
 		_ = blkid.Run(ctx) // exits with 2 if nothing is recognized

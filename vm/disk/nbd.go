@@ -24,7 +24,7 @@ func (t QEMUImg) ServeNBD(ctx context.Context, path, format, socket string, allo
 	if err != nil {
 		return nil, fmt.Errorf("export %s over NBD: %w", path, err)
 	}
-	var stderr bytes.Buffer
+	var stderr sandbox.Output
 	image := []string{"--format=" + format, qemuName(path)}
 	if allowWriters && !IsRBD(path) {
 		escaped := strings.ReplaceAll(path, ",", ",,")
@@ -102,7 +102,7 @@ func (t QEMUImg) ZeroRanges(ctx context.Context, path string, ranges [][2]int64)
 			fmt.Fprintf(&commands, "write -z -q %d %d\n", at, min(maxZeroWrite, end-at))
 		}
 	}
-	var out bytes.Buffer
+	out := sandbox.Output{Limit: commands.Len() + sandbox.MessageLimit} // a prompt is shorter than its command, so the first failure fits
 	err = sandbox.Tool{
 		Program: t.sibling("qemu-io"), Args: []string{"json:" + string(file)}, Access: sandbox.Access{Write: []string{path}},
 		Stdin: &commands, Stdout: &out, Stderr: &out,

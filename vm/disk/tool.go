@@ -1,7 +1,6 @@
 package disk
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -38,10 +37,14 @@ type QEMUImg struct {
 	BackingSocket string
 }
 
+// maxReport limits qemu-img's JSON output. It has room for qcow2's 65,536 snapshots, but not for `qemu-img map`, whose
+// output grows with the disk.
+const maxReport = 32 << 20
+
 // run executes qemu-img, and kills it when ctx is done. It returns the exit code for subcommands
 // that give it a meaning; a nonzero code is also returned as an error.
 func (t QEMUImg) run(ctx context.Context, uses []diskUse, args ...string) (output []byte, code int, err error) {
-	var stdout, stderr bytes.Buffer
+	stdout, stderr := sandbox.Output{Limit: maxReport}, sandbox.Output{}
 	tool := sandbox.Tool{Program: cmp.Or(t.Path, "qemu-img"), Args: args, Stdout: &stdout, Stderr: &stderr}
 	if tool.Access, err = t.accessFor(ctx, uses...); err == nil {
 		if args[0] == "info" && !tool.Network { // an RBD image has no header to parse

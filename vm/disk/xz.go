@@ -32,7 +32,7 @@ type xzReader struct {
 	output  *os.File
 	process *sandbox.Process
 	stop    context.CancelFunc
-	stderr  bytes.Buffer
+	stderr  sandbox.Output
 }
 
 func (x *xzReader) Read(p []byte) (int, error) {

@@ -34,14 +34,15 @@ func (t Tool) startConfined(ctx context.Context, policy *Policy) (*Process, erro
 	if err := checkPrivileges(); err != nil {
 		return nil, err
 	}
-	privateMount := t.privateFUSEMount()
-	if privateMount != "" {
-		policy.warn(fmt.Sprintf("%s keeps the agent's user ID in its sandbox, because %s admits no other: mount it with allow_other", t.Program, privateMount))
+	table, _ := mounts.Read() // without it, the tool reports the refusal
+	whyAgentUser := t.whyNeedsAgentUser(table)
+	if whyAgentUser != "" {
+		policy.warn(fmt.Sprintf("%s keeps the agent's user ID in its sandbox, because %s", t.Program, whyAgentUser))
 	}
 	b := newBroker(t.Access)
 	tool, err := t.start(ctx, func(attr *syscall.SysProcAttr) error {
 		attr.Setsid, attr.Cloneflags = true, unix.CLONE_NEWPID|unix.CLONE_NEWIPC
-		if privateMount == "" {
+		if whyAgentUser == "" {
 			attr.Credential = &syscall.Credential{Uid: ToolUID, Gid: ToolUID}
 		}
 		if err := cmp.Or(t.enterRoot(policy.Visible), dropCapabilitiesOnExec()); err != nil {
@@ -133,22 +134,32 @@ func (a Access) generateFiles(root string) error {
 	return nil
 }
 
-// privateFUSEMount returns a FUSE mount without allow_other that holds one of the files, or "". Such a mount
-// refuses other users even the fstat of an open file.
-func (a Access) privateFUSEMount() string {
-	table, _ := mounts.Read() // without it, the tool reports the refusal
+// whyNeedsAgentUser describes a mount on which ToolUID could not use one of the open files, or returns "". FUSE without
+// allow_other refuses even fstat, and NFS sends ALLOCATE, DEALLOCATE and SEEK with the caller's credentials.
+func (a Access) whyNeedsAgentUser(table mounts.Table) string {
 	for _, m := range table {
 		options := strings.Split(m.VFSOptions, ",")
-		if !strings.HasPrefix(m.FSType, "fuse") || !slices.Contains(options, "user_id=0") || slices.Contains(options, "allow_other") {
-			continue
-		}
-		for _, file := range a.grants() {
-			var stat unix.Statx_t
-			err := unix.Statx(unix.AT_FDCWD, file.path, unix.AT_STATX_DONT_SYNC, 0, &stat)
-			if err == nil && int(stat.Dev_major) == m.Major && int(stat.Dev_minor) == m.Minor {
-				return m.Mountpoint
-			}
+		isPrivateFUSE := strings.HasPrefix(m.FSType, "fuse") && slices.Contains(options, "user_id=0") && !slices.Contains(options, "allow_other")
+		switch {
+		case isPrivateFUSE && a.hasFileOn(m):
+			return m.Mountpoint + " admits no other: mount it with allow_other"
+		case (m.FSType == "nfs" || m.FSType == "nfs4") && a.hasFileOn(m):
+			return m.Mountpoint + " is on NFS, which admits no other"
 		}
 	}
 	return ""
+}
+
+func (a Access) hasFileOn(m *mounts.Mount) bool {
+	for _, file := range a.grants() {
+		var stat unix.Statx_t
+		err := unix.Statx(unix.AT_FDCWD, file.path, unix.AT_STATX_DONT_SYNC, 0, &stat)
+		if errors.Is(err, unix.ENOENT) { // the tool will create it
+			err = unix.Statx(unix.AT_FDCWD, filepath.Dir(file.path), unix.AT_STATX_DONT_SYNC, 0, &stat)
+		}
+		if err == nil && int(stat.Dev_major) == m.Major && int(stat.Dev_minor) == m.Minor {
+			return true
+		}
+	}
+	return false
 }

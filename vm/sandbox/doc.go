@@ -4,7 +4,8 @@
 // A [Tool] runs as an unprivileged user, in its own mount, PID and IPC namespaces, and sees only the
 // system's programs. Its files are not mounted. The kernel instead suspends each of its open and
 // connect calls (seccomp_unotify(2)), and this process answers those that the Tool lists with a
-// descriptor. That works alike for devices and on any file system, and QEMU's locks apply to the real file.
+// descriptor. That works alike for files and devices, and QEMU's locks apply to the real file. NFS and private
+// FUSE mounts also check who uses a descriptor, so there the tool keeps this process's user, without capabilities.
 //
 // Invariants:
 //   - No owner, mode or ACL is changed, so there is nothing to restore after a crash.

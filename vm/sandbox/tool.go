@@ -35,7 +35,7 @@ type Tool struct {
 	Args    []string
 	Access
 	Stdin          io.Reader
-	Stdout, Stderr io.Writer
+	Stdout, Stderr io.Writer // an Output, unless the writer has its own limit
 
 	SocketActivation bool          // announces Inherited[0] as a listening socket, as systemd does
 	MaxMemory        int64         // bytes of address space; 0 means no limit

@@ -229,3 +229,11 @@ func BenchmarkInfo(b *testing.B) {
 		}
 	})
 }
+
+func TestToolKeepsItsParentDeathSignal(t *testing.T) {
+	for signal, isAllowed := range map[string]bool{"KILL": true, "clear": false, "CONT": false} {
+		if out, err := output(t, Access{}, "setpriv", "--pdeathsig", signal, "true"); (err == nil) != isAllowed {
+			t.Errorf("%s: %v: %s", signal, err, out)
+		}
+	}
+}

@@ -104,11 +104,24 @@ func (n share) addPool(flags string) {
 	}
 }
 
+// expectConversion converts a sparse image on the share, for which qemu-img needs SEEK, ALLOCATE and DEALLOCATE of NFS 4.2.
+func (n share) expectConversion() {
+	source := filepath.Join(n.dir(n.A), "source.raw")
+	n.shell("install -m 600 %s %s; truncate --size +64M %[2]s", writerImage, source)
+	n.cli(n.A, "vm create converted --memory 32M --disk image="+source+",format=qcow2,preallocate=true,pool=nas")
+	converted, err := n.A.API().VM(n.Context(), "converted")
+	n.must(err)
+	n.shell("qemu-img compare -f raw -F qcow2 %s %s", source, converted.Disks[0].Path)
+	n.cli(n.A, "vm rm converted")
+	n.must(os.Remove(source))
+}
+
 // checkReplicaOnNFS keeps a guest's replica on a share that hangs, and is then unmounted.
 func (s *site) checkReplicaOnNFS() {
 	nas := s.mountShare()
 	s.must(s.FormCluster(s.Context()))
 	nas.addPool("")
+	nas.expectConversion()
 	s.startWriter("--disk image=" + writerImage + ",replica-pool=nas --protection restart")
 	expectUnavailable := func(fault string, since time.Time) {
 		s.expectWritingOn(s.A, fault, since)
