@@ -325,6 +325,8 @@ type Node struct {
 	// Uplinks describes the bridges that running guests of any node use.
 	Uplinks []Uplink `json:"uplinks,omitempty"`
 	Pools   []Pool   `json:"pools,omitempty"` // this node's storage pools
+	// DisksOutsidePools are the paths of this node's disks and replicas that are in no pool.
+	DisksOutsidePools []string `json:"disks_outside_pools,omitempty"`
 	// WatchdogLeaseSeconds is the shortest lease duration with which the watchdog still resets a
 	// hung host before other nodes start its guests.
 	WatchdogLeaseSeconds float64 `json:"watchdog_lease_seconds,omitempty"`

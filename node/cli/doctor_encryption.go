@@ -36,12 +36,6 @@ func checkEncryption(c *cli.Context) []doctor.Finding {
 	for _, p := range status.Node.Pools {
 		places.Pools[p.Name] = p.Location
 	}
-	for _, v := range status.VMs {
-		for _, d := range v.Disks {
-			if v.Owner == status.Node.Name {
-				places.Disks = append(places.Disks, d.Path)
-			}
-		}
-	}
+	places.Disks = status.Node.DisksOutsidePools
 	return doctor.CheckEncryption(c.Context, places)
 }

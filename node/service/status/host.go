@@ -136,7 +136,7 @@ func (h *Host) describe() api.Node {
 		Name: h.Node, Version: h.version, PID: os.Getpid(), Started: api.Time{Time: h.Peers.AgentStarted()},
 		Listen: addrs.First(), ListenAddrs: addrs.Addrs(), Console: h.console.Status(),
 		Accel: h.hardware.Accel(), QEMU: h.hardware.QEMUVersion, CPUs: host.CPUs, MemoryBytes: int64(host.Memory),
-		Uplinks: h.uplinks.View(), Pools: h.storage.LocalPools(),
+		Uplinks: h.uplinks.View(), Pools: h.storage.LocalPools(), DisksOutsidePools: h.storage.DisksOutsidePools(),
 		Maintenance: h.Self.InMaintenance(), Guests: own, Alarms: h.Alarms.List(), Notify: h.notifyTargets(),
 		Watchdog: h.watchdog.DevicePath(context.Background()), WatchdogLeaseSeconds: h.watchdog.MinSafeLeaseDuration().Seconds(),
 	}

@@ -50,7 +50,7 @@ const (
 
 // ExamineHost implements api.SupportReporter.
 func (s *Support) ExamineHost(ctx context.Context) (findings []api.Finding) {
-	places := doctor.SecretPlaces{Pools: s.storage.PoolLocations(), Disks: s.storage.UsedPaths()}
+	places := doctor.SecretPlaces{Pools: s.storage.PoolLocations(), Disks: s.storage.DisksOutsidePools()}
 	if settings, err := s.config.WithoutSecrets(); err == nil {
 		places.RuntimeDir, _ = settings["runtime-dir"].(string)
 	}

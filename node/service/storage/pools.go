@@ -254,6 +254,26 @@ func (s *Service) UsedPaths(own ...string) []string {
 	return slices.Compact(slices.Sorted(slices.Values(paths)))
 }
 
+// DisksOutsidePools returns this node's disks, replicas and outdated path= files that are in no pool.
+func (s *Service) DisksOutsidePools() (paths []string) {
+	for _, g := range s.Guests.List() {
+		local := g.State().LocalState()
+		for _, d := range local.Relocated {
+			paths = append(paths, d.Path)
+		}
+		for _, f := range local.UserFiles {
+			paths = append(paths, f.Path)
+		}
+		for _, d := range g.Spec().LocalDisks() {
+			if g.IsOwner() {
+				paths = append(paths, g.DiskFile(d).Path)
+			}
+		}
+	}
+	slices.Sort(paths)
+	return slices.DeleteFunc(slices.Compact(paths), func(path string) bool { return s.pools.Of(path) != "" })
+}
+
 // PoolLocations maps the name of each pool to its location.
 func (s *Service) PoolLocations() map[string]string {
 	locations := map[string]string{}
