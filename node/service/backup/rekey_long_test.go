@@ -121,3 +121,25 @@ func TestRekeyRecovery(t *testing.T) {
 	expect("after a later change", false, nil)
 	b.expectKeyInUse("newer")
 }
+
+func TestRetiredKeyStaysRetired(t *testing.T) {
+	b := newFixture(t)
+	dir := b.addDirectoryTarget("nas")
+	swap, retired := b.addSecondDisk(dir), b.target("nas").Key
+	b.Must(b.rekey("new", false))
+	swap()
+	add := func(key string) {
+		t.Helper()
+		view, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir, Key: key})
+		if b.Must(err); b.target("nas").Key != "new" || !strings.Contains(fmt.Sprint(view.Warnings), "earlier key") {
+			t.Errorf("the key is %q, and the warnings are %q", b.target("nas").Key, view.Warnings)
+		}
+		b.expectKeyInUse(retired)
+	}
+	add(retired)
+	add(" " + retired)
+	b.addSecondDisk(dir)
+	b.expectKeyInUse("new")
+	b.Must(errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)))
+	add(retired)
+}

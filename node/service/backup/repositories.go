@@ -124,9 +124,16 @@ func (rp *Repositories) openByAnyKey(ctx context.Context, p records.BackupTarget
 	return r, key, err
 }
 
-// targetKeys returns the target's encryption keys, most recently added first.
+// targetKeys returns the target's encryption keys, the current one first.
 func targetKeys(p records.BackupTarget) []string {
 	return append([]string{p.Key}, strings.FieldsFunc(p.OtherKeys, func(c rune) bool { return c == 0 })...)
+}
+
+// isEarlierKey reports whether text is, in any spelling, a key that the target had before its current one.
+func isEarlierKey(p records.BackupTarget, text string) bool {
+	return p.Key != "" && text != p.Key && slices.ContainsFunc(targetKeys(p)[1:], func(key string) bool {
+		return key == text || key == strings.TrimSpace(text) || key == normalizeKey(text)
+	})
 }
 
 // keysExcept returns the value of OtherKeys for a target whose key becomes key.

@@ -71,9 +71,10 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 		return api.BackupTarget{}, api.Errorf(api.Usage, "%s: the CA is %d bytes long, and the limit is %d", op, len(p.CA), api.MostCA).
 			WithHint("Pass --ca-file a file that contains only this server's CA.")
 	}
+	var before records.BackupTarget
 	for _, old := range all {
 		if old.Name == p.Name {
-			p.URL = backupconfig.KeepSpelling(old.URL, p.URL)
+			before, p.URL = old, backupconfig.KeepSpelling(old.URL, p.URL)
 		}
 		if old.Name == p.Name && old.URL == p.URL && p.CA == "" { // the user is adding the target again, for example to change credentials, so keep its CA
 			p.CA = old.CA
@@ -103,8 +104,14 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 	if err != nil {
 		return api.BackupTarget{}, targetError(op, err)
 	}
+	var warnings []string
+	if isEarlierKey(before, p.Key) { // it still serves this disk, because disks that rotate may each have their own key
+		p.Key, p.OtherKeys = before.Key, keysExcept(p, before.Key)
+		warnings = append(warnings, fmt.Sprintf("the backups in %s use an earlier key of target %s, whose current key stays the default for new disks. "+
+			"If a lost host knows the earlier key, run `vmctl backup target rekey %[2]s --key-file FILE` with the current one", p.URL, p.Name))
+	}
 	if o.DryRun {
-		return api.BackupTarget{Name: p.Name, URL: p.URL}, nil
+		return api.BackupTarget{Name: p.Name, URL: p.URL, Warnings: warnings}, nil
 	}
 	// Store the target even if the client has disconnected, or a generated key would be lost.
 	err = ts.catalog.update(records.BackupTargetKey(p.Name), func(r *records.BackupCatalogEntry) error {
@@ -119,7 +126,7 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 	}
 	ts.Journal.Record(events.Info, "backup-place-added", "", fmt.Sprintf("added backup target %s at %s", p.Name, p.URL))
 	view := ts.targetStatus(ctx, p)
-	view.Warnings = append(view.Warnings, ts.bucketWarnings(p)...)
+	view.Warnings = slices.Concat(view.Warnings, warnings, ts.bucketWarnings(p))
 	if view.New = created; created && o.Key == "" {
 		view.Key = p.Key
 	}
