@@ -240,7 +240,7 @@ func TestNoAgent(t *testing.T) {
 		"backup init": {"nas", "dir:/mnt/nas"}, "backup target add": {"nas", "dir:/mnt/nas"}, "backup rm": {"web", "0123"},
 		"export": {"web", "web.vmctl"}, "vm cdrom": {"web", "eject"},
 		"vm set": {"web", "--cpus", "2"}, "vm disk resize": {"web", "disk0", "+1G"}, "vm disk move": {"web", "disk0", "/srv"},
-		"node maintenance": {"on"}, "ha timing": {"1s"},
+		"node maintenance": {"on"}, "ha timing": {"1s"}, "upgrade start": {"--system"},
 		"pool add": {"fast", "dir:/srv/fast"}, "vm disk add": {"web", "1G"}, "vm disk rm": {"web", "disk1"},
 		"vm nic add": {"web", "bridge=br0"}, "vm nic rm": {"web", "0"},
 		"vm rename": {"web", "shop"}, "vm clone": {"web", "shop"}, "image upload": {"doc.go"},
