@@ -198,7 +198,7 @@ func (s *site) run(ctx context.Context, c crash) ([]point, error) {
 }
 
 // withoutFailover lists the operations that need a resync, during which the manual promises no automatic failover.
-var withoutFailover = []string{"restore"}
+var withoutFailover = []string{"restore", "upgrade"}
 
 // inject makes hosts fail, and brings them back. If the victim stays dead at first, the given guests must run without it.
 // With mayNeedCommand, it is enough that the survivor names the command that starts them.
