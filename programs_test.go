@@ -21,6 +21,7 @@ var programStarters = map[string][]string{
 	"node/registry/process.go":            {"etcd"},
 	"node/service/transfer/import_p2v.go": {"ssh", "ssh", "ssh"},
 	"node/support/support.go":             {"diagnostic commands"},
+	"node/upgrade/installer/installer.go": {"systemd's tools and the package manager"},
 	"vm/compat.go":                        {"QEMU, without the guest's disks"},
 	"vm/disk/volume.go":                   {"the tools of LVM and Ceph"},
 	"vm/guard/child.go":                   {"a guest's QEMU, in its jail"},

@@ -141,6 +141,11 @@ func (f Facts) lostHost(state State) string {
 			return fmt.Sprintf("node %s has not answered for %v", h.Name, limit)
 		}
 	}
+	for _, name := range f.Plan.Hosts { // its own halt has gone with it
+		if name != f.Node && !slices.ContainsFunc(f.Others, func(h Host) bool { return h.Name == name }) {
+			return fmt.Sprintf("node %s was removed since the plan was made", name)
+		}
+	}
 	return ""
 }
 

@@ -76,6 +76,7 @@ func TestDecide(t *testing.T) {
 		"halted elsewhere":         {Ready, with{otherHalted}, Decision{Idle, "", ""}},
 		"overwritten drop":         {Ready, with{func(f *Facts) { f.Others[1].Step = Abandoned }}, Decision{Idle, "", ""}},
 		"newcomer":                 {Ready, with{func(f *Facts) { f.Others[1].Name = "d" }}, Decision{Halt, "", "d has joined"}},
+		"halted host removed":      {Ready, with{func(f *Facts) { f.Others = f.Others[1:] }}, Decision{Halt, "", "a was removed"}},
 		"dies in its turn":         {Ready, with{other(0, Installing), silent(3)}, Decision{Halt, "", "was installing"}},
 		"reboots":                  {Ready, with{other(0, Rebooting), silent(30)}, Decision{Idle, "", ""}},
 		"never boots":              {Ready, with{other(0, Rebooting), silent(61)}, Decision{Halt, "", "was rebooting"}},

@@ -10,6 +10,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/upgrade"
 	"vmctl/node/upgrade/installer"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -121,11 +122,17 @@ func (s *Service) swapTimes(ctx context.Context, oldLease, newLease, oldReprotec
 	return err
 }
 
-// drain first checks every running guest, because a drain boots a guest that cannot migrate.
+// drain first checks every running guest. It migrates those with the level restart itself, because maintenance would boot one
+// whose migration fails.
 func (s *Service) drain(ctx context.Context, status api.Status) error {
 	for _, v := range status.VMs {
+		if v.Run && v.Protection.Level == specs.ProtectFT && v.Protection.Degraded == specs.DegradedBlockOutput {
+			return fmt.Errorf("%s would send nothing while its partner reboots; first run `vmctl vm set %[1]s --degraded run`", v.Name)
+		}
+	}
+	for _, v := range status.VMs {
 		if v.Owner == s.Node && v.Run {
-			if err := s.migrate(ctx, v.Name, api.MigrationOptions{DryRun: true}); err != nil {
+			if err := s.migrate(ctx, v.Name, api.MigrationOptions{DryRun: v.Protection.Level != specs.ProtectRestart, KeepHome: true}); err != nil {
 				return err
 			}
 		}
