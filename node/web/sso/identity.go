@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"strings"
 
 	"github.com/coreos/go-oidc/v3/oidc"
 	"golang.org/x/oauth2"
@@ -70,9 +69,12 @@ func (c claims) lookup(name string) any {
 	if value, ok := c[name]; ok {
 		return value
 	}
-	first, rest, _ := strings.Cut(name, ".")
-	if inner, ok := c[first].(map[string]any); ok {
-		return claims(inner).lookup(rest)
+	for i := range name { // a step may have dots of its own, as a client ID does
+		if inner, ok := c[name[:i]].(map[string]any); ok && name[i] == '.' {
+			if value := claims(inner).lookup(name[i+1:]); value != nil {
+				return value
+			}
+		}
 	}
 	return nil
 }
@@ -82,8 +84,14 @@ func (c claims) text(name string) string {
 	return text
 }
 
-// list also accepts a single string, which some providers send for a list of one.
+// list also accepts a single string, which some providers send for a list of one, and Zitadel's object of objects.
 func (c claims) list(name string) (texts []string) {
+	byName, _ := c.lookup(name).(map[string]any)
+	for group, details := range byName {
+		if _, isObject := details.(map[string]any); isObject {
+			texts = append(texts, group)
+		}
+	}
 	values, isList := c.lookup(name).([]any)
 	if !isList {
 		values = []any{c.lookup(name)}
