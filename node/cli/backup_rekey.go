@@ -46,6 +46,9 @@ func targetRekey(c *cli.Context) error {
 	if file == "" && !isTerminal(c.App.Reader) {
 		return usageErrorf(c, "--key-file is needed without a terminal, so that the new key cannot get lost")
 	}
+	if file == "-" {
+		return usageErrorf(c, "--key-file takes a file; use /dev/stdin to read the key from standard input")
+	}
 	key, err := parse.ReadTextFile(file)
 	isGenerated := errors.Is(err, fs.ErrNotExist)
 	if isGenerated {
@@ -64,6 +67,9 @@ func targetRekey(c *cli.Context) error {
 	}
 	if err != nil {
 		return err
+	}
+	if isGenerated && file != "" {
+		fmt.Fprintf(c.App.ErrWriter, "%s did not exist, so a new key was generated and saved there.\n", file)
 	}
 	fmt.Fprintln(c.App.ErrWriter, "Keep both keys until this command has succeeded: an interrupted change can complete later.")
 	options.DryRun = false

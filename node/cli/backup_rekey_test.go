@@ -30,6 +30,7 @@ func TestRekeySavesTheKeyFirst(t *testing.T) {
 		code, changes  int
 	}{
 		{"", "--key-file is needed", 2, 0},
+		{"--key-file -", "/dev/stdin", 2, 0},
 		{"--key-file " + file + "/nowhere", "Nothing was changed", 1, 0},
 		{"--key-file " + file, "including future ones", 0, 1},
 		{"--output json --key-file " + file, "including future ones", 0, 2},
