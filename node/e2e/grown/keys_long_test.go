@@ -92,6 +92,9 @@ func TestRevokeARunningOwner(t *testing.T) {
 	c.expectTexts(c.run(c.B, "cluster revoke a"), "revoked everywhere", lab.GuestName)
 	c.expectShopOn(c.B, began)
 	c.expectOutput(c.A, "status", "was removed or replaced as node a")
+	if state := c.ownEntry(c.A).State; state != api.MemberRemoved {
+		t.Errorf("the revoked host reports the state %q, so a remote would go on using it", state)
+	}
 	c.must(c.A.JoinVia(t.Context(), c.B))
 	c.waitProtected()
 	c.expectShopOn(c.A, c.powerCut(c.B))

@@ -17,6 +17,7 @@ import (
 	"vmctl/node/registry"
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
+	"vmctl/node/transport/lineage"
 	"vmctl/node/vote"
 	"vmctl/vm"
 	"vmctl/vm/network"
@@ -90,7 +91,8 @@ func (r *Reporter) Cluster(ctx context.Context) (api.Cluster, error) {
 				}
 			}
 		} else {
-			if r.describeSelf(&member); r.Peers.IsExpelled(r.Node) || r.Peers.Members.WasRefusedAsExpelled() {
+			if r.describeSelf(&member); r.Peers.IsExpelled(r.Node) || r.Peers.Members.WasRefusedAsExpelled() ||
+				r.Peers.Members.Gate().Standing() == lineage.Replaced {
 				member.State = api.MemberRemoved
 			}
 		}
