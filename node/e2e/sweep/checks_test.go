@@ -455,7 +455,7 @@ func (s *site) empty(ctx context.Context, v view) error {
 		return fmt.Errorf("remove the backup target: %w", err)
 	}
 	if _, err := s.settle(ctx, func(f facts) error {
-		if len(f) > len(s.Nodes()) { // each host has its version
+		if len(f) > len(s.Nodes())+1 { // each host has its version, and the site its count of rotations
 			return fmt.Errorf("removed guests remain: %v", f)
 		}
 		return cmp.Or(s.removeSnapshots(ctx), s.checkFiles(view{}), s.checkNoProcesses(ctx))
