@@ -63,7 +63,7 @@ func TestFormerHostHearsItsRefusalFromALaterOne(t *testing.T) {
 	former := startHost(t, "b", a)
 	laterA := startHost(t, "a", startHost(t, "b", a))
 	if err := former.ProbeAt(t.Context(), "a", laterA.addr); former.gate.Standing() != lineage.Replaced {
-		t.Errorf("the former host would go on running its guests: %v", err)
+		t.Errorf("the former host would keep running its guests: %v", err)
 	}
 }
 

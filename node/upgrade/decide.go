@@ -13,7 +13,7 @@ type Run struct {
 	Failure             string
 }
 
-// Site holds the reasons not to go on. Each is empty if all is well.
+// Site holds the reasons not to continue. Each is empty if all is well.
 type Site struct {
 	Unhealthy   string // a host, the witness or etcd
 	Unprotected string

@@ -93,7 +93,7 @@ func TestRevokeARunningOwner(t *testing.T) {
 	c.expectShopOn(c.B, began)
 	c.expectOutput(c.A, "status", "was removed or replaced as node a")
 	if state := c.ownEntry(c.A).State; state != api.MemberRemoved {
-		t.Errorf("the revoked host reports the state %q, so a remote would go on using it", state)
+		t.Errorf("the revoked host reports the state %q, so a remote would keep using it", state)
 	}
 	c.must(c.A.JoinVia(t.Context(), c.B))
 	c.waitProtected()

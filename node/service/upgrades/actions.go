@@ -36,7 +36,7 @@ func (w *follower) act(ctx context.Context, action upgrade.Action, f upgrade.Fac
 		err = w.relaxTimes(limited, p)
 	case upgrade.Drain:
 		if err = w.drain(limited, status); err != nil && !f.Site.IsDrained && !w.Guests.IsAgentStopping() {
-			err = errors.Join(err, w.undrain(ctx, p)) // nothing is installed yet, so the host can go on protecting
+			err = errors.Join(err, w.undrain(ctx, p)) // nothing is installed yet, so the host can keep protecting
 		}
 	case upgrade.Reboot:
 		err = w.installer.Reboot(limited)

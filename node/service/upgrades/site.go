@@ -24,7 +24,7 @@ func (s *Service) inspect(ctx context.Context, own upgrade.Progress) (upgrade.Si
 	return judge(status, alarms, jobs, own.Guests), status, cmp.Or(err, alarmsErr, jobsErr)
 }
 
-// judge finds the reasons not to go on. formerGuests are those that this host owned before its drain.
+// judge finds the reasons not to continue. formerGuests are those that this host owned before its drain.
 func judge(status api.Status, alarms []api.NodeAlarms, jobs []api.Job, formerGuests []string) upgrade.Site {
 	node := status.Node.Name
 	site := upgrade.Site{IsDrained: status.Node.Maintenance, Unhealthy: clusterProblem(status.Cluster, alarms)}
