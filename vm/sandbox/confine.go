@@ -40,8 +40,12 @@ func (t Tool) startConfined(ctx context.Context, policy *Policy) (*Process, erro
 		policy.warn(fmt.Sprintf("%s keeps the agent's user ID in its sandbox, because %s", t.Program, whyAgentUser))
 	}
 	b := newBroker(t.Access)
+	var namespace pidNamespace
 	tool, err := t.start(ctx, func(attr *syscall.SysProcAttr) error {
-		attr.Setsid, attr.Cloneflags = true, unix.CLONE_NEWPID|unix.CLONE_NEWIPC
+		if err := namespace.enter(); err != nil {
+			return err
+		}
+		attr.Setsid, attr.Cloneflags, attr.Pdeathsig = true, unix.CLONE_NEWIPC, 0
 		if whyAgentUser == "" {
 			attr.Credential = &syscall.Credential{Uid: ToolUID, Gid: ToolUID}
 		}
@@ -58,12 +62,14 @@ func (t Tool) startConfined(ctx context.Context, policy *Policy) (*Process, erro
 		err = fmt.Errorf("a sysctl user.max_*_namespaces allows no further namespace: %w", errors.ErrUnsupported)
 	}
 	if err != nil {
+		namespace.end()
 		return nil, fmt.Errorf("set up the sandbox: %w", err)
 	}
 	p := &Process{done: make(chan struct{})}
 	go func() {
 		defer close(p.done)
 		p.err = tool.Wait()
+		namespace.end()
 		select {
 		case <-b.done:
 			if b.err != nil && p.err != nil {

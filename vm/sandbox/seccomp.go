@@ -76,9 +76,6 @@ func installToolFilter(network bool) (listener int, err error) {
 	for _, call := range deniedToolSyscalls {
 		program = append(program, skip(unix.BPF_JEQ, call, 0, 1), refuse)
 	}
-	// The child sets its parent-death signal under this filter, so SIGKILL must pass.
-	program = append(program, skip(unix.BPF_JEQ, unix.SYS_PRCTL, 0, 6), load(arg0Offset), skip(unix.BPF_JEQ, unix.PR_SET_PDEATHSIG, 0, 3),
-		load(arg1Offset), skip(unix.BPF_JEQ, uint32(unix.SIGKILL), 1, 0), refuse, allow)
 	if !network { // abstract addresses need no file, and a datagram socket sends to them without connect
 		const notStream = ^uint32(unix.SOCK_STREAM | unix.SOCK_CLOEXEC | unix.SOCK_NONBLOCK)
 		program = append(program, skip(unix.BPF_JEQ, unix.SYS_BIND, 0, 1), refuse,

@@ -31,7 +31,7 @@ func TestImageOnFUSE(t *testing.T) {
 		if strings.Contains(warnings, "allow_other") == allowOther {
 			t.Errorf("allow_other %t: warnings: %q", allowOther, warnings)
 		}
-		wantLines(t, startIdle(t, Tool{Program: "qemu-io", Access: access})+"/status", "CapPrm:\t0+", "NSpid:.+\t1")
+		wantLines(t, startIdle(t, Tool{Program: "qemu-io", Access: access})+"/status", "CapPrm:\t0+", "NSpid:.+\t2")
 	}
 }
 

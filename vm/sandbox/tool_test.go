@@ -19,12 +19,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestMain lets the test binary act as an agent that runs a script as a tool, and as a tool that dials.
+// TestMain lets the test binary act as an agent that runs a script as a tool, and as tools that misbehave.
 func TestMain(m *testing.M) {
 	var err error
 	switch {
 	case len(os.Args) == 3 && os.Args[1] == "agent":
 		err = Tool{Program: "sh", Args: []string{"-c", os.Args[2]}, Stdout: os.Stdout}.Run(context.Background())
+	case len(os.Args) == 2 && os.Args[1] == "agent-of-fugitive":
+		err = Tool{Program: os.Args[0], Args: []string{"fugitive"}, Stdout: os.Stdout}.Run(context.Background())
+	case len(os.Args) == 2 && os.Args[1] == "fugitive": // only the main thread has a parent-death signal
+		go onDisposableThread(func() { _ = syscall.Exec("/bin/sh", []string{"sh", "-c", spinner}, nil) })
+		<-time.After(time.Minute)
 	case len(os.Args) == 4 && os.Args[1] == "dial":
 		_, err = net.Dial(os.Args[2], os.Args[3])
 	default:
@@ -33,6 +38,8 @@ func TestMain(m *testing.M) {
 	fmt.Println("result:", err)
 	syscall.Exit(0) // the race detector would delay os.Exit by a second
 }
+
+const spinner = "ulimit -t 60; echo started; while :; do :; done"
 
 func must(t testing.TB, errs ...error) {
 	t.Helper()
@@ -96,7 +103,7 @@ func wantLines(t *testing.T, path string, patterns ...string) {
 func TestToolIsUnprivileged(t *testing.T) {
 	proc := startIdle(t, Tool{Program: "qemu-io", MaxMemory: 1 << 30, MaxCPUTime: 7 * time.Second})
 	ids := fmt.Sprintf(`(\t%d){4}`, ToolUID)
-	wantLines(t, proc+"/status", "Name:\tqemu-io", "Uid:"+ids, "Gid:"+ids, "Groups:", "CapPrm:\t0+", "CapEff:\t0+", "NoNewPrivs:\t1", "Seccomp:\t2", "NSpid:.+\t1")
+	wantLines(t, proc+"/status", "Name:\tqemu-io", "Uid:"+ids, "Gid:"+ids, "Groups:", "CapPrm:\t0+", "CapEff:\t0+", "NoNewPrivs:\t1", "Seccomp:\t2", "NSpid:.+\t2")
 	wantLines(t, proc+"/limits", "Max cpu time +7 +7 +seconds", "Max address space +1073741824 +1073741824 +bytes")
 }
 
@@ -181,17 +188,22 @@ func TestImageLocksCrossTheSandbox(t *testing.T) {
 }
 
 func TestToolDiesWithTheAgent(t *testing.T) {
+	expectDeathWith(t, exec.Command(os.Args[0], "agent", "("+spinner+"); exit"))
+	expectDeathWith(t, exec.Command(os.Args[0], "agent", "exec setpriv --pdeathsig clear sh -c '"+spinner+"'"))
+	expectDeathWith(t, exec.Command(publicSelf(t), "agent-of-fugitive"))
+}
+
+func expectDeathWith(t *testing.T, agent *exec.Cmd) {
 	printed, stdout, err := os.Pipe()
 	must(t, err)
 	defer printed.Close()
-	agent := exec.Command(os.Args[0], "agent", "(ulimit -t 60; echo started; while :; do :; done); exit")
 	agent.Stdout = stdout
 	must(t, agent.Start(), stdout.Close(), printed.SetDeadline(time.Now().Add(30*time.Second)))
 	line, err := bufio.NewReader(printed).ReadString('\n')
 	must(t, err, agent.Process.Kill())
 	_ = agent.Wait()
 	if _, err := io.ReadAll(printed); err != nil || line != "started\n" {
-		t.Errorf("the tool's child has printed %q, and keeps its output open: %v", line, err)
+		t.Errorf("%q: the tool has printed %q, and keeps its output open: %v", agent.Args[1:], line, err)
 	}
 }
 
@@ -228,12 +240,4 @@ func BenchmarkInfo(b *testing.B) {
 			must(b, err)
 		}
 	})
-}
-
-func TestToolKeepsItsParentDeathSignal(t *testing.T) {
-	for signal, isAllowed := range map[string]bool{"KILL": true, "clear": false, "CONT": false} {
-		if out, err := output(t, Access{}, "setpriv", "--pdeathsig", signal, "true"); (err == nil) != isAllowed {
-			t.Errorf("%s: %v: %s", signal, err, out)
-		}
-	}
 }
