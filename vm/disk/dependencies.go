@@ -147,6 +147,10 @@ func resolveReference(disk, image, name string, readOnly bool, otherDisks []stri
 	refuse := func(remedy string) error {
 		return fmt.Errorf("disk %s: %w, %.200q: %s", disk, errForbiddenReference, path, remedy)
 	}
+	if strings.HasPrefix(name, "file:/") { // QEMU would look for a relative name in its working directory
+		name = strings.TrimPrefix(name, "file:")
+		path = name
+	}
 	if protocol, _, found := strings.Cut(name, ":"); found && !strings.Contains(protocol, "/") {
 		return "", refuse("point it at a regular file with `qemu-img rebase`")
 	}

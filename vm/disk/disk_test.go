@@ -52,7 +52,7 @@ func TestCreate(t *testing.T) {
 	base, overlay := filepath.Join(source, "base,x:1.raw"), filepath.Join(source, "overlay.qcow2")
 	content := []byte("the beginning of a disk")
 	writeSizedFile(t, base, content, mib)
-	qemuImg(t, "create", "-q", "-f", "qcow2", "-F", "raw", "-b", base, overlay)
+	qemuImg(t, "create", "-q", "-f", "qcow2", "-F", "raw", "-b", "file:"+base, overlay)
 	tests := map[string]struct {
 		request CreateOptions
 		size    int64
