@@ -58,17 +58,40 @@ func TestLockedDeviceIsAwaited(t *testing.T) {
 	s := newFormerOwner(t)
 	runtime.LockOSThread() // for good, because this thread gets its own /etc
 	if unix.Unshare(unix.CLONE_FS|unix.CLONE_NEWNS) != nil || unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, "") != nil ||
-		unix.Mount("etc", "/etc", "tmpfs", 0, "") != nil {
-		t.Fatal("cannot mount a private /etc")
+		unix.Mount("etc", "/etc", "tmpfs", 0, "") != nil || unix.Mount("dev", "/dev", "tmpfs", 0, "") != nil {
+		t.Fatal("cannot mount a private /etc and /dev")
 	}
-	must(t, os.WriteFile("/etc/crypttab", []byte("#vm-old UUID=1\n\n vm-db\tUUID=2 none luks\r\n"), 0o600))
-	for path, want := range map[string]bool{
-		"/dev/mapper/vm-db": true, "/dev/disk/by-id/dm-name-vm-db": true, "/dev/disk/by-id/dm-uuid-CRYPT-LUKS2-0a1b-vm-db": true,
-		"/dev/mapper/vm-old": false, "/dev/mapper/vm": false,
-	} {
-		s.put(func(p *records.LocalState) { p.UseUserSuppliedDiskFile(specs.Disk{Name: "d1", Path: path}) })
-		if why := s.unmountedDisk(); strings.Contains(why, "/etc/crypttab") != want {
-			t.Errorf("%s: %q", path, why)
+	expect := func(reasons map[string]string) {
+		t.Helper()
+		for path, want := range reasons {
+			s.put(func(p *records.LocalState) { p.UseUserSuppliedDiskFile(specs.Disk{Name: "d1", Path: path}) })
+			if why := s.unmountedDisk(); !strings.Contains(why, want) || strings.Contains(why, "/etc/crypttab") != (want != "") {
+				t.Errorf("%s: %q", path, why)
+			}
 		}
+	}
+	const crypttab = "#vm-old UUID=1\n\nswap /dev/sda2 /dev/urandom plain,swap\n vm-db\tUUID=2 none luks\r\n"
+	must(t, os.WriteFile("/etc/crypttab", []byte(crypttab), 0o600))
+	const itself, below = "vm-db is in", "may be on vm-db"
+	expect(map[string]string{
+		"/dev/mapper/vm-db": itself, "/dev/disk/by-id/dm-name-vm-db": itself, "/dev/disk/by-id/dm-uuid-CRYPT-LUKS2-0a1b-vm-db": itself,
+		"/dev/vg/db": below, "/dev/mapper/vg-db": below, "/dev/disk/by-id/dm-uuid-LVM-1": below, "/dev/md0": below,
+		"/dev/sdx": "", "/dev/disk/by-id/wwn-1": "", "/dev/shm/disk": "",
+	})
+	must(t, errors.Join(os.Mkdir("/dev/mapper", 0o700), os.WriteFile("/dev/mapper/vm-db", nil, 0o600)))
+	expect(map[string]string{"/dev/mapper/vm-old": "", "/dev/mapper/vm": "", "/dev/vg/db": ""})
+}
+
+func TestExportNeverOmitsALockedReplica(t *testing.T) {
+	s, path, content := newWithUserFile(t)
+	_, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)})
+	must(t, err)
+	unlock, epoch := statetest.LockDir(t, filepath.Dir(path)), s.local().Retained.Epoch
+	diverged := records.DivergedDisks{Epoch: epoch, Path: s.divergedDir(epoch)}
+	if files, _, err := s.Diverged.Export(t.Context(), diverged, t.TempDir(), func(_, _ int64) {}); err == nil {
+		t.Errorf("%q were exported without the replica's blocks", files)
+	}
+	if unlock(); !bytes.Equal(s.exported(t, "d1"), content) {
+		t.Error("the export lacks the content of the user's file")
 	}
 }

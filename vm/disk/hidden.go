@@ -2,10 +2,9 @@ package disk
 
 import (
 	"cmp"
-	"os"
 	"path/filepath"
 	"regexp"
-	"strings"
+	"slices"
 
 	"vmctl/store/mounts"
 )
@@ -22,10 +21,7 @@ func WhyHidden(path string) string {
 	if dir := mounts.LockedDir(path); dir != "" {
 		return dir + " is encrypted with fscrypt, and is locked"
 	}
-	if isInCrypttab(resolved) {
-		return resolved + " is in /etc/crypttab, and is locked"
-	}
-	return ""
+	return whyDeviceIsLocked(resolved)
 }
 
 // IsDeleted reports whether path is missing although its volume is there.
@@ -36,16 +32,22 @@ func IsDeleted(path string) bool {
 // mappedDevice matches the stable paths of a dm-crypt device, and captures its name.
 var mappedDevice = regexp.MustCompile(`^/dev/(?:mapper/|disk/by-id/dm-name-|disk/by-id/dm-uuid-CRYPT-LUKS\d-[0-9a-f]+-)(.+)$`)
 
-func isInCrypttab(device string) bool {
-	match := mappedDevice.FindStringSubmatch(device)
-	if match == nil {
-		return false
+// stackedDevice matches the paths of devices that can lie on another one: logical volumes, partitions of mapped devices, and arrays.
+var stackedDevice = regexp.MustCompile(`^/dev/(?:md|mapper/|disk/by-id/(?:dm|md)-|disk/by-(?:part)?(?:uuid|label)/|[^/]+/[^/]+$)`)
+
+// whyDeviceIsLocked suspects every locked volume, because nothing tells what is inside one.
+func whyDeviceIsLocked(device string) (why string) {
+	if !IsHostDevice(device) || !stackedDevice.MatchString(device) {
+		return ""
 	}
-	crypttab, _ := os.ReadFile("/etc/crypttab") // most hosts have none
-	for line := range strings.Lines(string(crypttab)) {
-		if fields := strings.Fields(line); len(fields) > 0 && fields[0] == match[1] {
-			return true
+	match := mappedDevice.FindStringSubmatch(device)
+	for _, entry := range ReadCrypttab() {
+		if match != nil && match[1] == entry.Name {
+			return device + " is in /etc/crypttab, and is locked"
+		}
+		if why == "" && !slices.Contains(entry.Options, "swap") && IsMissing("/dev/mapper/"+entry.Name) {
+			why = device + " may be on " + entry.Name + ", which is in /etc/crypttab, and is locked"
 		}
 	}
-	return false
+	return why
 }
