@@ -33,9 +33,7 @@ func checkEncryption(c *cli.Context) []doctor.Finding {
 		})
 	}
 	places.RuntimeDir = filepath.Dir(c.String("socket"))
-	for _, p := range status.Node.Pools {
-		places.Pools[p.Name] = p.Location
-	}
+	places.SetPools(status.Node.Pools)
 	places.Disks = status.Node.DisksOutsidePools
 	return doctor.CheckEncryption(c.Context, places)
 }

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"vmctl/node/api"
 	"vmctl/store/mounts"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
@@ -28,9 +29,18 @@ const (
 // SecretPlaces lists where a host keeps keys and its guests' data.
 type SecretPlaces struct {
 	Pools      map[string]string // the location of each pool; specs.LocalPool is the state directory
+	Problems   map[string]string // why a pool is unavailable
 	Disks      []string          // paths; those in a pool are ignored
 	RuntimeDir string
 	ConfigFile string // if it may hold credentials
+}
+
+// SetPools replaces the pools with those of a running agent.
+func (p *SecretPlaces) SetPools(pools []api.Pool) {
+	p.Pools, p.Problems = map[string]string{}, map[string]string{}
+	for _, pool := range pools {
+		p.Pools[pool.Name], p.Problems[pool.Name] = pool.Location, pool.Problem
+	}
 }
 
 // cover says what keeps a thief of the drives from reading a place.
@@ -43,7 +53,7 @@ const (
 	inMemory  cover = "is in memory"
 )
 
-type secretPlace struct{ what, location, content string }
+type secretPlace struct{ what, location, content, problem string }
 
 func (p SecretPlaces) list(swaps string) (list []secretPlace) {
 	disks := slices.Clone(p.Disks)
@@ -51,19 +61,19 @@ func (p SecretPlaces) list(swaps string) (list []secretPlace) {
 		location := strings.TrimPrefix(p.Pools[name], "dir:")
 		disks = slices.DeleteFunc(disks, func(path string) bool { return strings.HasPrefix(path+"/", location+"/") })
 		if name == specs.LocalPool {
-			list = slices.Insert(list, 0, secretPlace{"the state directory", location, "the cluster's keys, the backup keys and guests' disks"})
+			list = slices.Insert(list, 0, secretPlace{"the state directory", location, "the cluster's keys, the backup keys and guests' disks", ""})
 		} else {
-			list = append(list, secretPlace{"pool " + name + " at", location, "guests' disks"})
+			list = append(list, secretPlace{"pool " + name + " at", location, "guests' disks", p.Problems[name]})
 		}
 	}
 	for _, path := range disks {
-		list = append(list, secretPlace{"the disk", path, "a guest's data"})
+		list = append(list, secretPlace{"the disk", path, "a guest's data", ""})
 	}
-	list = append(list, secretPlace{"the runtime directory", p.RuntimeDir, "cloud-init seeds and Ceph keys"},
-		secretPlace{"the config file", p.ConfigFile, "the credentials for fencing and notifications"})
+	list = append(list, secretPlace{"the runtime directory", p.RuntimeDir, "cloud-init seeds and Ceph keys", ""},
+		secretPlace{"the config file", p.ConfigFile, "the credentials for fencing and notifications", ""})
 	for line := range strings.Lines(swaps) {
 		if strings.HasPrefix(line, "/") {
-			list = append(list, secretPlace{"swap on", strings.ReplaceAll(strings.Fields(line)[0], `\040`, " "), "keys and guests' memory"})
+			list = append(list, secretPlace{"swap on", strings.ReplaceAll(strings.Fields(line)[0], `\040`, " "), "keys and guests' memory", ""})
 		}
 	}
 	return slices.DeleteFunc(list, func(place secretPlace) bool { return place.location == "" })
@@ -75,13 +85,16 @@ func CheckEncryption(ctx context.Context, places SecretPlaces) []Finding {
 	defer cancel()
 	list := places.list(attribute("/proc", "swaps"))
 	if attribute("/sys/kernel", "kexec_crash_loaded") == "1" {
-		list = append(list, secretPlace{"kdump's default directory", "/var/crash", "the host's memory after a kernel crash"})
+		list = append(list, secretPlace{"kdump's default directory", "/var/crash", "the host's memory after a kernel crash", ""})
 	}
 	findings := make([]Finding, len(list))
 	var checks sync.WaitGroup
 	for i, place := range list {
 		checks.Go(func() {
 			findings[i] = place.finding(disk.WithinDeadline(ctx, "the storage of "+place.location, func() (cover, error) {
+				if place.problem != "" { // its path may lead to the file system below a mount point
+					return "", errors.New(place.problem)
+				}
 				return sysfs("/sys").coverOf(place.location)
 			}))
 		})

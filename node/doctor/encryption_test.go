@@ -6,6 +6,8 @@ import (
 	"slices"
 	"testing"
 	"testing/fstest"
+
+	"vmctl/node/api"
 )
 
 func TestCoverOfStackedDevices(t *testing.T) {
@@ -44,5 +46,13 @@ func TestSecretPlacesIncludeSwapAndDisksOutsidePools(t *testing.T) {
 	}
 	if want := []string{"/state", "/big", "/bigger/disk", "/dev/sda2", "/my swap"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestUnavailablePoolIsNotJudged(t *testing.T) {
+	var places SecretPlaces
+	places.SetPools([]api.Pool{{Name: "big", Location: "dir:/dev/shm", Problem: "it is not mounted"}})
+	if f := CheckEncryption(t.Context(), places)[0]; f.Found != "not tested for pool big at /dev/shm: it is not mounted" {
+		t.Errorf("got %+v", f)
 	}
 }

@@ -50,7 +50,8 @@ const (
 
 // ExamineHost implements api.SupportReporter.
 func (s *Support) ExamineHost(ctx context.Context) (findings []api.Finding) {
-	places := doctor.SecretPlaces{Pools: s.storage.PoolLocations(), Disks: s.storage.DisksOutsidePools()}
+	places := doctor.SecretPlaces{Disks: s.storage.DisksOutsidePools()}
+	places.SetPools(s.storage.LocalPools())
 	if settings, err := s.config.WithoutSecrets(); err == nil {
 		places.RuntimeDir, _ = settings["runtime-dir"].(string)
 	}
