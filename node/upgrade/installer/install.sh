@@ -20,8 +20,19 @@ try_program() {
 	}
 }
 
+# Repeats apt-get for ten minutes while another run has a lock. apt itself would wait only for dpkg's.
+patient_apt() {
+	for _ in $(seq 300); do
+		status=0
+		errors=$(apt-get "$@" 2>&1 >&3) || status=$?
+		case $status:$errors in 100:*'Could not get lock'*) sleep 2 ;; *) break ;; esac
+	done 3>&1
+	[ -z "$errors" ] || printf '%s\n' "$errors" >&2
+	return "$status"
+}
+
 apt_get() {
-	apt-get -qq -y --no-remove --no-install-recommends -o DPkg::Lock::Timeout=600 -o Dpkg::Use-Pty=0 \
+	patient_apt -qq -y --no-remove --no-install-recommends -o Dpkg::Use-Pty=0 \
 		-o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@"
 }
 
@@ -40,9 +51,9 @@ apt_apply() {
 
 deb_download() {
 	if [ "$scope" = system ]; then
-		apt-get -qq -o Acquire::Retries=3 -o APT::Update::Error-Mode=any update
+		patient_apt -qq -o Acquire::Retries=3 -o APT::Update::Error-Mode=any update
 	elif [ "$origin" = sources ]; then
-		apt-get -qq -o Acquire::Retries=3 update || true # only vmctl's own source must work
+		patient_apt -qq -o Acquire::Retries=3 update || true # only vmctl's own source must work
 	fi
 	if [ "$version" != none ]; then
 		if [ "$origin" = sources ]; then
@@ -57,9 +68,17 @@ deb_download() {
 	apt_apply --download-only
 }
 
+# Finishes an installation that a power cut has interrupted. apt reports what remains broken.
+deb_repair() {
+	# apt would replace a half-installed vmctl with the newest release.
+	case $version:$(dpkg-query -W -f '${Status}' vmctl) in none:*) ;; *reinstreq* | *half-installed) dpkg --unpack "$file" || true ;; esac
+	dpkg --force-confdef --force-confold --configure -a || true
+	apt_get --fix-broken install || true
+}
+
 deb_install() {
 	held=$(apt-mark showhold vmctl)
-	dpkg --force-confdef --force-confold --configure -a || true # after a power cut; apt reports what remains broken
+	deb_repair
 	apt_apply
 }
 

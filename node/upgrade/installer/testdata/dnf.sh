@@ -1,15 +1,5 @@
-# Runs install.sh with dnf and small packages, in an overlay of this machine's root that is mounted below $1.
+# Runs install.sh with dnf and small packages. See overlay.sh.
 set -eux
-if [ "$1" != inside ]; then
-  mount -t tmpfs tmpfs "$1"
-  mkdir "$1"/{upper,work,root}
-  mount -t overlay -o "lowerdir=/,upperdir=$1/upper,workdir=$1/work" overlay "$1/root"
-  mount --rbind /dev "$1/root/dev"
-  mount -t proc proc "$1/root/proc"
-  mkdir "$1/root/trial"
-  cp "$0" install.sh ../../../packaging/package/repository.sh "$1/root/trial"
-  exec chroot "$1/root" env -i -C /trial HOME=/trial PATH=/usr/sbin:/usr/bin bash dnf.sh inside
-fi
 
 build() { # NAME VERSION EXIT-CODE
   printf '%s\n' "Name: $1" "Version: $2" 'Release: 1' 'Summary: none' 'License: none' 'BuildArch: noarch' 'AutoReq: no' '%description' '%install' \
