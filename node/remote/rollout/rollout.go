@@ -127,7 +127,10 @@ func (r Rollout) start(ctx context.Context, s *Site) {
 		return
 	}
 	if s.State, s.Reason, s.lastAnswer = api.UpgradeRunning, "", time.Now(); err != nil {
-		s.State, s.Reason = Failed, api.AsError(err).Message
+		refusal := api.AsError(err)
+		if s.State, s.Reason = Failed, refusal.Message; refusal.Hint != "" {
+			s.Reason += ". " + refusal.Hint
+		}
 	}
 }
 

@@ -35,7 +35,7 @@ func (s *fakeSite) Upgrade(context.Context) (api.Upgrade, error) {
 
 func (s *fakeSite) StartUpgrade(ctx context.Context, o api.UpgradeOptions, _ *io.SectionReader) (api.Upgrade, error) {
 	if s.plan.State != "" {
-		return s.plan, api.Errorf(api.Conflict, "started twice")
+		return s.plan, api.Errorf(api.Conflict, "started twice").WithHint("Drop the plan.")
 	}
 	s.plan.Options = o
 	return s.ResumeUpgrade(ctx)
@@ -90,6 +90,14 @@ func TestRolloutStopsAtABadSiteAndContinuesWhenRepeated(t *testing.T) {
 				t.Errorf("%s, after the repair: got %s, %v", kinds, got, err)
 			}
 		})
+	}
+}
+
+func TestRefusalKeepsItsHint(t *testing.T) {
+	site := &Site{Client: &fakeSite{kind: "good", plan: api.Upgrade{State: api.UpgradeDropped, Hosts: []api.HostUpgrade{{Version: "0.4.0"}}}}}
+	err := Rollout{Sites: []*Site{site}, Waves: "1", Options: api.UpgradeOptions{To: "0.5.0"}, OnChange: func(Site) {}}.Run(t.Context())
+	if err == nil || site.Reason != "started twice. Drop the plan." {
+		t.Errorf("the reason is %q: %v", site.Reason, err)
 	}
 }
 
