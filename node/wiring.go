@@ -394,7 +394,7 @@ func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 }
 
 func (n *Node) wireUpgrades(_ context.Context, p *parts) error {
-	upgrader := upgrades.New(n.base, n.db, api.NewClient(n.APISocketPath()), n.config.RuntimeDir, n.config.Version, n.config.BootID)
+	upgrader := upgrades.New(n.base, n.db, api.NewClient(n.APISocketPath()), p.storage.UsedPaths, n.config.RuntimeDir, n.config.Version, n.config.BootID)
 	n.backend.Upgrader = upgrader
 	upgrader.AddRecoverer(p.recoverers)
 	n.run(upgrader.Run)

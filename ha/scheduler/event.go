@@ -61,7 +61,10 @@ type PeerNodeStateReport struct {
 }
 
 // LocalNodeAlarmReport reports this node's alarm, or "" if it has none.
-type LocalNodeAlarmReport struct{ Alarm string }
+type LocalNodeAlarmReport struct {
+	Alarm string
+	Hold  string // why guests must not move by themselves, or ""
+}
 
 // StartFailed reports that an attempt to start a guest failed.
 type StartFailed struct {

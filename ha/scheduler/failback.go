@@ -59,6 +59,8 @@ func (p *RecoveryPlanner) failbackBlocker(g *guest) string {
 		return fmt.Sprintf("its home node %s is not back", g.Home)
 	case p.partnerOf(g).Maintenance:
 		return fmt.Sprintf("its home node %s is in maintenance", g.Home)
+	case p.health.Hold != "":
+		return p.health.Hold
 	case !g.Synced:
 		return fmt.Sprintf("its replica on its home node %s is not in sync", g.Home)
 	case p.partnerOf(g).Alarm != "":

@@ -167,6 +167,18 @@ func TestDecisions(t *testing.T) {
 			b.feed(LocalNodeAlarmReport{})
 			b.run(70 * second)
 		},
+		"failback-held": func(b *harness) {
+			b.addPeerGuest("one", withFailback)
+			b.peerDies()
+			b.takeOver("one")
+			b.run(2 * second)
+			b.feed(LocalNodeAlarmReport{Hold: "the hosts' systems are being upgraded"})
+			b.changePeer(func(p *PeerNodeStateReport) { p.Up = true })
+			b.change("one", func(g *GuestStateReport) { g.Synced = true })
+			b.run(10 * time.Minute)
+			b.feed(LocalNodeAlarmReport{})
+			b.run(70 * second)
+		},
 		"failback-fails": func(b *harness) {
 			b.addPeerGuest("one", withFailback)
 			b.failbackErr = "its final checkpoint was refused"

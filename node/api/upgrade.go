@@ -16,6 +16,8 @@ type UpgradeOptions struct {
 	System  bool   `json:"system,omitempty"`  // also drain each host, upgrade all its packages, and reboot it
 	Name    string `json:"name,omitempty"`    // tells rollouts of the same version apart
 	Window  string `json:"window,omitempty"`  // a calendar expression
+	// ConfirmUnlocks allows System on hosts that may ask for a passphrase when they boot.
+	ConfirmUnlocks bool `json:"confirm_unlocks,omitempty"`
 
 	// A time of 0 means the default.
 	WindowSeconds  float64 `json:"window_seconds,omitempty"`
@@ -51,6 +53,8 @@ type HostUpgrade struct {
 	Version string `json:"version"` // of the running agent
 	Silent  bool   `json:"silent,omitempty"`
 	Unfit   string `json:"unfit,omitempty"` // why it cannot follow a plan
+	// Encrypted names a volume for which the host may ask for a passphrase when it boots.
+	Encrypted string `json:"encrypted,omitempty"`
 
 	Revision string `json:"revision,omitempty"` // of the plan that it has
 	Plan     string `json:"plan,omitempty"`     // the ID of the plan that the other fields belong to

@@ -30,6 +30,7 @@ func upgradeCommand() *cli.Command {
 				&cli.StringFlag{Name: "to", Usage: "install this `VERSION` of vmctl; optional with --system"},
 				&cli.StringFlag{Name: "package", Usage: "upload this .deb or .rpm `FILE`", DefaultText: "the hosts' package sources", TakesFile: true},
 				&cli.BoolFlag{Name: "system", Usage: "also drain each host, upgrade all its packages, and reboot it", DisableDefaultText: true},
+				&cli.BoolFlag{Name: "confirm-unlocks", Usage: "with --system: confirm that encrypted volumes are unlocked after a reboot", DisableDefaultText: true},
 				&cli.StringFlag{Name: "window", Usage: "hosts begin only from this `SCHEDULE` on, in their own time zone", DefaultText: "at any time"},
 				&cli.DurationFlag{Name: "window-length", Value: upgrades.DefaultWindowLength, Usage: "the window stays open for this `TIME`"},
 				&cli.DurationFlag{Name: "soak", Value: upgrades.DefaultSoak, Usage: "the site must stay PROTECTED for this `TIME` after each host"},
@@ -70,7 +71,7 @@ func upgradeOptions(c *cli.Context) (o api.UpgradeOptions, _ error) {
 		return o, err
 	}
 	o = api.UpgradeOptions{
-		To: c.String("to"), System: c.Bool("system"), Name: c.String("name"), Window: c.String("window"),
+		To: c.String("to"), System: c.Bool("system"), Name: c.String("name"), Window: c.String("window"), ConfirmUnlocks: c.Bool("confirm-unlocks"),
 		WindowSeconds: c.Duration("window-length").Seconds(), SoakSeconds: c.Duration("soak").Seconds(), TimeoutSeconds: c.Duration("timeout").Seconds(),
 	}
 	switch _, err := rollout.ParseWaves(c.String("waves"), 1); {
@@ -80,6 +81,8 @@ func upgradeOptions(c *cli.Context) (o api.UpgradeOptions, _ error) {
 		return o, usageErrorf(c, "name the version with --to")
 	case !c.Bool("all-remotes") && (c.IsSet("waves") || c.IsSet("skip")):
 		return o, usageErrorf(c, "--waves and --skip need --all-remotes")
+	case o.ConfirmUnlocks && !o.System:
+		return o, usageErrorf(c, "--confirm-unlocks needs --system")
 	case o.Window == "" && c.IsSet("window-length"):
 		return o, usageErrorf(c, "--window-length needs --window")
 	case min(o.WindowSeconds, o.SoakSeconds, o.TimeoutSeconds) <= 0:

@@ -32,6 +32,7 @@ type Manager struct {
 	attended         sync.Map      // the IDs of the host's operations that a command or a recovery runs
 	hasHostLeftovers atomic.Bool   // the recovery must look at the host's stored operations
 	added            chan struct{} // wakes the recovery, which serves the disks of an instant restore; capacity 1
+	placementHold    atomic.Value  // of string
 
 	mu       sync.Mutex
 	byID     map[string]*Guest
@@ -39,6 +40,15 @@ type Manager struct {
 	cleaning map[string]*Guest // removed guests whose cleanup has not finished
 	ctx      context.Context   // nil before Run
 	tasks    sync.WaitGroup
+}
+
+// HoldPlacement suspends failback and automatic load balancing, or resumes them if reason is "".
+func (a *Manager) HoldPlacement(reason string) { a.placementHold.Store(reason) }
+
+// PlacementHold returns the last reason that HoldPlacement was given.
+func (a *Manager) PlacementHold() string {
+	reason, _ := a.placementHold.Load().(string)
+	return reason
 }
 
 // Load creates a Guest for every stored record. Their goroutines start when Run is called.

@@ -198,7 +198,7 @@ func (p *StartPlanner) observe() {
 	}
 	uplinks, _ := p.uplinks.States()
 	nodeAlarm, guestAlarms := p.alarms.MigrationBlockers()
-	if health := (scheduler.LocalNodeAlarmReport{Alarm: nodeAlarm}); health != p.health {
+	if health := (scheduler.LocalNodeAlarmReport{Alarm: nodeAlarm, Hold: p.guests.PlacementHold()}); health != p.health {
 		p.health = health
 		changes = append(changes, health)
 		p.peers.TriggerSync()

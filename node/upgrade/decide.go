@@ -19,6 +19,7 @@ type Site struct {
 	Unprotected string
 	Job         string // one that a restart of the agent would interrupt
 	Resident    string // a guest that runs on this host
+	Dependent   string // a guest that needs this host although it runs on another
 	IsDrained   bool   // this host is in maintenance
 	Displaced   string // the name of a guest that has yet to come back
 }
@@ -44,6 +45,16 @@ type Facts struct {
 // State returns the state of the plan, and the reason of a halt.
 func (f Facts) State() (_ State, reason string) {
 	return f.Plan.State(append([]Host{{Name: f.Node, Position: f.Own.Position}}, f.Others...))
+}
+
+// HoldsPlacement reports whether guests must not move by themselves. Until all hosts have the same QEMU, a guest that leaves an older
+// one for a newer one may be unable to resume on its partner.
+func (f Facts) HoldsPlacement() bool {
+	hasBegun := func(h Host) bool {
+		return h.Plan == f.Plan.ID && f.Plan.UpgradesSystem(h.Stage) && (h.HasTurn || h.Step == Done)
+	}
+	state, _ := f.State()
+	return state.IsActive() && (hasBegun(Host{Position: f.Own.Position}) || slices.ContainsFunc(f.Others, hasBegun))
 }
 
 // Action is an effect. Each can be repeated after a crash.
@@ -191,6 +202,9 @@ func (f Facts) awaitTurn() Decision {
 	default:
 		return Decision{Action: Idle, Reason: "the window opens on " + opens.Format("Mon 2006-01-02 15:04 MST")}
 	}
+	if f.Plan.Window != "" && !f.isDrained() { // the wait ends with the window, so it must run out before that
+		f.Plan.Timeout = min(f.Plan.Timeout, f.Plan.WindowLength/2)
+	}
 	for _, h := range f.Others {
 		if !h.IsSilent && (h.Plan != f.Plan.ID || h.Revision != f.Plan.Revision) {
 			return f.await("node " + h.Name + " does not have this plan yet")
@@ -246,7 +260,7 @@ func (f Facts) inTurn(state State) Decision {
 		if f.HasAskedToReboot {
 			return f.await("the host has not rebooted")
 		}
-		return cmp.Or(f.await(cmp.Or(obstacle, resident)), Decision{Action: Reboot})
+		return cmp.Or(f.await(cmp.Or(obstacle, resident, f.Site.Dependent)), Decision{Action: Reboot})
 	case Returning:
 		return cmp.Or(f.checkVersion(), Decision{Action: Undrain, Next: Soaking})
 	case Soaking:

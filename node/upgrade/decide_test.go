@@ -26,6 +26,7 @@ func TestDecide(t *testing.T) {
 		failed      = func(f *Facts) { f.Run = Run{HasEnded: true, Failure: "no space"} }
 		running     = func(f *Facts) { f.Run.IsRunning = true }
 		late        = func(f *Facts) { f.Waited = 2 * time.Hour }
+		halfHour    = func(f *Facts) { f.Waited = 31 * time.Minute }
 		unprotected = func(f *Facts) { f.Site.Unprotected = "unprotected" }
 		noEtcd      = func(f *Facts) { f.Site.Unhealthy = "etcd" }
 		system      = func(f *Facts) { f.Plan.System, f.Own.Drains = true, true }
@@ -64,6 +65,8 @@ func TestDecide(t *testing.T) {
 		"all download first":       {Ready, with{other(1, Downloading)}, Decision{Idle, "", "c is downloading"}},
 		"window open":              {Ready, with{window("Fri 11:01")}, Decision{Advance, Claiming, ""}},
 		"window closed":            {Ready, with{window("Fri 11:00"), late}, Decision{Idle, "", "2027-01-08 11:00"}},
+		"never ready in a window":  {Ready, with{window("Fri 11:29"), unprotected, halfHour}, Decision{Halt, "", "unprotected"}},
+		"not ready without window": {Ready, with{unprotected, halfHour}, Decision{Await, "", "unprotected"}},
 		"window gone":              {Ready, with{window("2026-05-01 02:00")}, Decision{Halt, "", "never opens"}},
 		"drained outside window":   {Ready, with{window("Sun 02:00"), drained}, Decision{Advance, Claiming, ""}},
 		"unprotected":              {Ready, with{unprotected}, Decision{Await, "", "unprotected"}},
@@ -101,6 +104,7 @@ func TestDecide(t *testing.T) {
 		"system installed":         {Installing, with{ended, drained}, Decision{Advance, Rebooting, ""}},
 		"reboot":                   {Rebooting, with{drained}, Decision{Reboot, "", ""}},
 		"guest has come back":      {Rebooting, with{drained, resident}, Decision{Await, "", "till"}},
+		"guest needs the host":     {Rebooting, with{drained, func(f *Facts) { f.Site.Dependent = "db" }}, Decision{Await, "", "db"}},
 		"no reboot without quorum": {Rebooting, with{drained, noEtcd}, Decision{Await, "", "etcd"}},
 		"rebooted":                 {Rebooting, with{drained, booted}, Decision{Advance, Returning, ""}},
 		"return":                   {Returning, nil, Decision{Undrain, Soaking, ""}},
@@ -125,6 +129,23 @@ func TestDecide(t *testing.T) {
 		}
 		if got := Decide(f); got.Action != c.want.Action || got.Next != c.want.Next || !strings.Contains(got.Reason, c.want.Reason) {
 			t.Errorf("%s: got %+v, want %+v", name, got, c.want)
+		}
+	}
+}
+
+func TestPlacementIsHeldWhileTheSystemsDiffer(t *testing.T) {
+	for _, c := range []struct {
+		isSystem bool
+		a, b, c  Step
+		want     bool
+	}{
+		{true, Ready, Ready, Ready, false}, {true, Draining, Ready, Ready, true}, {true, Done, Ready, Ready, true},
+		{true, Done, Done, Soaking, true}, {true, Done, Done, Done, false}, {false, Done, Ready, Ready, false},
+	} {
+		f := factsAt(c.b)
+		f.Plan.System, f.Others[0].Position, f.Others[1].Position = c.isSystem, factsAt(c.a).Own.Position, factsAt(c.c).Own.Position
+		if got := f.HoldsPlacement(); got != c.want {
+			t.Errorf("%+v: got %v", c, got)
 		}
 	}
 }

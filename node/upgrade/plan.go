@@ -98,7 +98,7 @@ type Progress struct {
 
 	// These fields say what the turn changes, and must restore.
 	Drains           bool     `msgpack:"drains,omitempty"`
-	Guests           []string `msgpack:"guests,omitempty"` // UUIDs
+	Guests           []string `msgpack:"guests,omitempty"` // UUIDs; after the turn, those that a later host's drain brings back
 	LeaseSeconds     float64  `msgpack:"lease,omitempty"`
 	ReprotectSeconds float64  `msgpack:"reprotect,omitempty"`
 }

@@ -24,6 +24,7 @@ func TestUpgradeOfAPairInstallsEachRelease(t *testing.T) {
 	b.run(startUpgrade + "--to 0.5.0 --window " + time.Now().UTC().Add(12*time.Hour).Format("'15:04 UTC'"))
 	s.await(b, "a 0.4.0 ready the window opens", "b 0.4.0 ready")
 	a.expectRefusal(startUpgrade+"--to 0.6.0", "has not ended")
+	a.expectRefusal("vmctl cluster rotate-keys", "upgrade has not ended")
 	a.run("vmctl upgrade pause --drop")
 
 	b.run(startUpgrade + "--to 0.6.0 --window " + time.Now().UTC().Format("'15:04 UTC'"))
@@ -66,7 +67,12 @@ func TestUpgradeOfTheSystem(t *testing.T) {
 			for _, h := range s.hosts {
 				h.run("touch /run/before-reboot")
 			}
+			s.hosts[0].run("vmctl vm set shop --failback when-synced --failback-delay 1")
 			s.hosts[0].run(startUpgrade + "--to 0.5.0 --system")
+			s.await(s.hosts[1], "a 0.5.0 done")
+			if guest, err := s.B.API().VM(t.Context(), "shop"); err != nil || guest.Owner == "a" {
+				t.Errorf("the guest has returned to a before its partner's upgrade: %v", err)
+			}
 			s.await(s.hosts[1], "finished")
 			checkConnection()
 			for _, h := range s.hosts {

@@ -191,7 +191,7 @@ func (b *Balancer) Run(ctx context.Context) {
 		sampleTime = window
 	}
 	task.Every(ctx, min(window, time.Minute), func() {
-		if peers := b.Peers.Reachable(); len(peers) == 0 || slices.Min(peers) < b.Node || !b.isAuto() {
+		if peers := b.Peers.Reachable(); len(peers) == 0 || slices.Min(peers) < b.Node || !b.mayMigrate() {
 			return
 		}
 		advice, err := b.advise(ctx, sampleTime)
@@ -201,7 +201,7 @@ func (b *Balancer) Run(ctx context.Context) {
 		// Migrate only if the load was measured over nearly the whole averaging window. The history
 		// has one point per minute, so the window's first minute and the current minute may be
 		// missing.
-		if err != nil || advice.VM == "" || advice.Seconds < max(window/2, window-2*time.Minute).Seconds() || !b.isAuto() {
+		if err != nil || advice.VM == "" || advice.Seconds < max(window/2, window-2*time.Minute).Seconds() || !b.mayMigrate() {
 			return
 		}
 		if err := b.migrateAdvised(ctx, advice); err != nil && ctx.Err() == nil {
@@ -209,6 +209,8 @@ func (b *Balancer) Run(ctx context.Context) {
 		}
 	})
 }
+
+func (b *Balancer) mayMigrate() bool { return b.isAuto() && b.Guests.PlacementHold() == "" }
 
 // migrateAdvised migrates the recommended guest. It records the attempt first, so that a migration
 // that fails or crashes the agent is not repeated every minute.

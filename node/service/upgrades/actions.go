@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"vmctl/migrate"
 	"vmctl/node/api"
@@ -31,7 +32,9 @@ func (w *follower) act(ctx context.Context, action upgrade.Action, f upgrade.Fac
 	case upgrade.Download, upgrade.Install:
 		err = w.installer.Start(limited, taskOf(f))
 	case upgrade.TakeTurn:
-		p = withTurn(p, f.Plan, status)
+		var all map[string]upgrade.Progress
+		all, err = w.progress.All()
+		p = withTurn(p, f.Plan, status, all)
 	case upgrade.RelaxTimes:
 		err = w.relaxTimes(limited, p)
 	case upgrade.Drain:
@@ -47,7 +50,7 @@ func (w *follower) act(ctx context.Context, action upgrade.Action, f upgrade.Fac
 		err = w.migrate(limited, f.Site.Displaced, api.MigrationOptions{To: w.Node, KeepHome: true})
 	case upgrade.EndTurn:
 		err = errors.Join(w.undrain(limited, p), w.restoreTimes(limited, p))
-		p = upgrade.Progress{Position: upgrade.Position{Plan: p.Plan, Stage: p.Stage}}
+		p = withoutTurn(p, status)
 	}
 	if err != nil && limited.Err() != nil {
 		err = fmt.Errorf("it has taken more than %v", f.Plan.Timeout)
@@ -76,10 +79,16 @@ func taskOf(f upgrade.Facts) installer.Task {
 }
 
 // withTurn notes what the turn will change. A repeated turn keeps the notes of the first.
-func withTurn(p upgrade.Progress, plan upgrade.Plan, status api.Status) upgrade.Progress {
+func withTurn(p upgrade.Progress, plan upgrade.Plan, status api.Status, all map[string]upgrade.Progress) upgrade.Progress {
+	var visitors []string
+	for _, other := range all {
+		if other.Plan == plan.ID && other.Step == upgrade.Done {
+			visitors = append(visitors, other.Guests...)
+		}
+	}
 	p.Drains = plan.UpgradesSystem(p.Stage)
 	for _, v := range status.VMs {
-		if p.Drains && !p.HasTurn && v.Owner == status.Node.Name {
+		if p.Drains && !p.HasTurn && v.Owner == status.Node.Name && !slices.Contains(visitors, v.UUID) {
 			p.Guests = append(p.Guests, v.UUID)
 		}
 	}
@@ -93,6 +102,17 @@ func withTurn(p upgrade.Progress, plan upgrade.Plan, status api.Status) upgrade.
 	}
 	p.HasTurn = true
 	return p
+}
+
+// withoutTurn keeps only the guests that have not come back.
+func withoutTurn(p upgrade.Progress, status api.Status) upgrade.Progress {
+	ended := upgrade.Progress{Position: upgrade.Position{Plan: p.Plan, Stage: p.Stage}}
+	for _, v := range status.VMs {
+		if v.Owner != status.Node.Name && slices.Contains(p.Guests, v.UUID) {
+			ended.Guests = append(ended.Guests, v.UUID)
+		}
+	}
+	return ended
 }
 
 func (s *Service) relaxTimes(ctx context.Context, p upgrade.Progress) error {
@@ -125,10 +145,8 @@ func (s *Service) swapTimes(ctx context.Context, oldLease, newLease, oldReprotec
 // drain first checks every running guest. It migrates those with the level restart itself, because maintenance would boot one
 // whose migration fails.
 func (s *Service) drain(ctx context.Context, status api.Status) error {
-	for _, v := range status.VMs {
-		if v.Run && v.Protection.Level == specs.ProtectFT && v.Protection.Degraded == specs.DegradedBlockOutput {
-			return fmt.Errorf("%s would send nothing while its partner reboots; first run `vmctl vm set %[1]s --degraded run`", v.Name)
-		}
+	if reason := silencedGuest(status); reason != "" {
+		return errors.New(reason)
 	}
 	for _, v := range status.VMs {
 		if v.Owner == s.Node && v.Run {

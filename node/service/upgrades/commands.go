@@ -67,7 +67,7 @@ func (s *Service) lockForNewPlan(ctx context.Context) (unlock func(), _ error) {
 	s.Peers.SyncAll(ctx)
 	ctx, cancel := context.WithTimeout(ctx, 2*idleInterval)
 	defer cancel()
-	for !s.IsActive() {
+	for !s.isActive() {
 		if !s.hasOperation() && s.commandMu.TryLock() { // the previous plan's operation deletes the package when it ends
 			return s.commandMu.Unlock, nil
 		}
@@ -114,6 +114,12 @@ func (s *Service) start(ctx context.Context, options api.UpgradeOptions) error {
 	if err = cmp.Or(err, requireAll(hosts)); err != nil {
 		return err
 	}
+	if o.System {
+		status, err := s.agent.Status(ctx)
+		if err = cmp.Or(err, checkMayReboot(o, hosts, status)); err != nil {
+			return err
+		}
+	}
 	plan := upgrade.Plan{
 		ID: operation.NewJobID(), Name: o.Name, User: operation.JobOf(ctx).User, Started: time.Now(), Package: o.Package, System: o.System, Window: o.Window,
 		WindowLength: service.Seconds(o.WindowSeconds), Soak: service.Seconds(o.SoakSeconds), Timeout: service.Seconds(o.TimeoutSeconds),
@@ -130,10 +136,23 @@ func (s *Service) start(ctx context.Context, options api.UpgradeOptions) error {
 			return err
 		}
 	}
-	if s.IsActive() || slices.ContainsFunc(hosts, func(h api.HostUpgrade) bool { return h.HasTurn }) {
+	if s.isActive() || slices.ContainsFunc(hosts, func(h api.HostUpgrade) bool { return h.HasTurn }) {
 		return errActive()
 	}
 	return s.publish(ctx, plan, "started")
+}
+
+func checkMayReboot(o api.UpgradeOptions, hosts []api.HostUpgrade, status api.Status) error {
+	if reason := silencedGuest(status); reason != "" {
+		return api.Errorf(api.Conflict, "%s", reason)
+	}
+	for _, h := range hosts {
+		if h.Encrypted != "" && !o.ConfirmUnlocks {
+			return api.Errorf(api.Unsafe, "node %s may wait for a passphrase after its reboot: %s", h.Node, h.Encrypted).
+				WithHint("Use --confirm-unlocks if every host unlocks itself, as with Clevis, or if somebody will be there.")
+		}
+	}
+	return nil
 }
 
 func requireAll(hosts []api.HostUpgrade) error {

@@ -75,6 +75,9 @@ func (w stopwatch) elapsed() time.Duration { return time.Since(w.while(true).sin
 
 // follow takes this host through the plan, and watches the others until the plan has ended.
 func (s *Service) follow(ctx context.Context) {
+	if f, err := s.stored(); err == nil {
+		s.holdPlacement(f)
+	}
 	for _, err := s.agent.HA(ctx); err != nil && wait.Sleep(ctx, tick); { // a new agent serves its API last
 		_, err = s.agent.HA(ctx)
 	}
@@ -93,7 +96,16 @@ func (s *Service) follow(ctx context.Context) {
 	}
 }
 
+func (s *Service) holdPlacement(f upgrade.Facts) {
+	reason := ""
+	if f.HoldsPlacement() {
+		reason = "the hosts' systems are being upgraded"
+	}
+	s.Guests.HoldPlacement(reason)
+}
+
 func (s *Service) end(ctx context.Context, f upgrade.Facts) {
+	s.holdPlacement(f)
 	s.waiting.Store("")
 	s.Alarms.RaiseOrClear(alarmHalted, "", false, "")
 	if state, _ := f.State(); state == upgrade.Finished && f.Plan.Hosts[0] == s.Node {
@@ -113,6 +125,7 @@ func (w *follower) step(ctx context.Context) (pause time.Duration) {
 		}
 		return idleInterval
 	}
+	w.holdPlacement(f)
 	state, reason := f.State()
 	w.Alarms.RaiseOrClear(alarmHalted, "", state == upgrade.Halted, "the upgrade has halted: "+reason,
 		"Remove the cause and run `vmctl upgrade resume`, or give the plan up with `vmctl upgrade pause --drop`")

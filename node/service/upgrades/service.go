@@ -12,6 +12,7 @@ import (
 	"vmctl/node/peerapi"
 	"vmctl/node/records"
 	"vmctl/node/service"
+	"vmctl/node/unlock"
 	"vmctl/node/upgrade"
 	"vmctl/node/upgrade/installer"
 	"vmctl/store"
@@ -23,6 +24,7 @@ type Service struct {
 	agent           *api.Client
 	installer       installer.Host
 	version, bootID string
+	usedPaths       func(own ...string) []string
 	plans           records.Settings[upgrade.Plan]     // by cluster, so that a joining host brings none
 	progress        records.Settings[upgrade.Progress] // by node
 
@@ -31,18 +33,19 @@ type Service struct {
 	waiting   atomic.Value                     // of string
 }
 
-// New returns a Service. agent is a client of this node's own API.
-func New(base service.Base, db *store.DB, agent *api.Client, runtimeDir, version, bootID string) *Service {
+// New returns a Service. agent is a client of this node's own API, and usedPaths adds the guests' storage to a list of directories.
+func New(base service.Base, db *store.DB, agent *api.Client, usedPaths func(...string) []string, runtimeDir, version, bootID string) *Service {
 	return &Service{
 		Base: base, agent: agent, installer: installer.Host{StateDir: base.StateDir, RuntimeDir: runtimeDir}, version: version, bootID: bootID,
-		plans:    records.NewSharedSettings[upgrade.Plan](db, "upgrade-plan", base.Peers.TriggerSync),
-		progress: records.NewSharedSettings[upgrade.Progress](db, "upgrade-progress", base.Peers.TriggerSync),
+		usedPaths: usedPaths,
+		plans:     records.NewSharedSettings[upgrade.Plan](db, "upgrade-plan", base.Peers.TriggerSync),
+		progress:  records.NewSharedSettings[upgrade.Progress](db, "upgrade-progress", base.Peers.TriggerSync),
 	}
 }
 
-// IsActive reports whether a plan is running, paused or halted, or a host has yet to end its turn of a dropped one. It
+// isActive reports whether a plan is running, paused or halted, or a host has yet to end its turn of a dropped one. It
 // reads only this node's records, and reports true if it cannot.
-func (s *Service) IsActive() bool {
+func (s *Service) isActive() bool {
 	f, err := s.stored()
 	return err != nil || hasWork(f) || slices.ContainsFunc(f.Others, upgrade.Host.IsBusy)
 }
@@ -117,6 +120,7 @@ func (s *Service) ownReport(ctx context.Context, f upgrade.Facts, check bool) ap
 		if err := s.installer.Check(ctx); err != nil {
 			report.Unfit = err.Error()
 		}
+		report.Encrypted = unlock.WhyMayNeedPassphrase(ctx, s.usedPaths(s.StateDir))
 	}
 	return report
 }

@@ -48,3 +48,60 @@ func TestCheckOptionsRefusesBadOnes(t *testing.T) {
 		}
 	}
 }
+
+func guestOn(owner, name, level string) api.VM {
+	v := api.VM{Name: name, UUID: name, Owner: owner, Run: true}
+	v.Protection.Level = level
+	return v
+}
+
+func TestDependentGuest(t *testing.T) {
+	status := api.Status{Node: api.Node{Name: "a"}, VMs: []api.VM{guestOn("b", "till", "ft"), {Name: "template"}}}
+	for outcome, want := range map[api.FailoverPrediction]string{
+		{VM: "till", Fate: "goes-on"}:                           "",
+		{VM: "template", Fate: "stays-down", Lost: true}:        "",
+		{VM: "till", Fate: "halts", Reason: "why"}:              "till needs node a: why",
+		{VM: "till", Fate: "pauses", Reason: "why", Lost: true}: "till needs node a: why",
+	} {
+		if got := dependentGuest(status, []api.FailoverPrediction{outcome}); got != want {
+			t.Errorf("%+v: got %q", outcome, got)
+		}
+	}
+	if status.VMs[0].Protection.Degraded = "hold"; !strings.Contains(dependentGuest(status, nil), "--degraded run") {
+		t.Error("the reboot would silence a guest that was set to hold after the drain")
+	}
+}
+
+// a's guests have moved to b, which has the older QEMU until its own turn.
+func TestGuestThatResumesComesBackWithItsOwnersDrain(t *testing.T) {
+	plan := upgrade.Plan{ID: "p", System: true, Stages: []string{"0.5.0"}}
+	status := api.Status{Node: api.Node{Name: "a"}, VMs: []api.VM{guestOn("b", "web", "restart"), guestOn("b", "till", "resume"), guestOn("b", "db", "ft")}}
+	a := upgrade.Progress{Position: upgrade.Position{Plan: "p"}, Guests: []string{"web", "till"}}
+	if got := judge(status, nil, nil, a.Guests).Displaced; got != "web" {
+		t.Fatalf("a fetches %q first", got)
+	}
+	if status.VMs[0].Owner = "a"; judge(status, nil, nil, a.Guests).Displaced != "" {
+		t.Fatal("a fetches a guest that could then not resume on b")
+	}
+	a = withoutTurn(a, status)
+	a.Step, status.Node.Name = upgrade.Done, "b"
+	b := withTurn(upgrade.Progress{}, plan, status, map[string]upgrade.Progress{"a": a})
+	status.VMs[1].Owner, status.VMs[2].Owner = "a", "a"
+	if got := judge(status, nil, nil, b.Guests).Displaced; got != "db" || len(b.Guests) != 1 {
+		t.Errorf("b fetches %q of %q", got, b.Guests)
+	}
+}
+
+func TestSystemUpgradeIsRefusedAtItsStart(t *testing.T) {
+	hosts, status := []api.HostUpgrade{{Node: "a"}, {Node: "b", Encrypted: "why"}}, api.Status{VMs: []api.VM{guestOn("a", "till", "ft")}}
+	if err := checkMayReboot(api.UpgradeOptions{}, hosts, status); err == nil || !strings.Contains(err.Error(), "node b may wait for a passphrase") {
+		t.Errorf("with an encrypted host: %v", err)
+	}
+	confirmed := api.UpgradeOptions{ConfirmUnlocks: true}
+	if err := checkMayReboot(confirmed, hosts, status); err != nil {
+		t.Errorf("with the confirmation: %v", err)
+	}
+	if status.VMs[0].Protection.Degraded = "hold"; checkMayReboot(confirmed, hosts, status) == nil {
+		t.Error("a guest with --degraded hold is accepted")
+	}
+}
