@@ -259,13 +259,15 @@ func (r *Registry) bootstrap(ctx context.Context, roster *records.Roster) error 
 	config, embedded := r.memberConfig(roster)
 	deadline := time.Now()
 	if config.Bootstrap = true; embedded {
-		r.stopMember()
-		if err := errors.Join(os.RemoveAll(config.DataDir), r.startMember(config)); err != nil {
-			return fmt.Errorf("start etcd: %w", err)
-		}
 		deadline = deadline.Add(bootstrapTimeout)
 	}
-	for {
+	for isFirst := true; ; isFirst = false {
+		if embedded && (isFirst || r.followKeys(r.member)) { // after a rotation, the member trusts only the former CA
+			r.stopMember()
+			if err := errors.Join(os.RemoveAll(config.DataDir), r.startMember(config)); err != nil {
+				return fmt.Errorf("start etcd: %w", err)
+			}
+		}
 		err := r.do(ctx, roster, func(ctx context.Context, s session) error {
 			got, err := s.Get(ctx, s.rosterKey())
 			if err != nil {

@@ -24,6 +24,7 @@ import (
 	"vmctl/node/registry"
 	"vmctl/node/registry/member"
 	"vmctl/node/transport"
+	"vmctl/vm/wait"
 	"vmctl/vm/wait/waittest"
 )
 
@@ -42,7 +43,7 @@ type node struct {
 	t      *testing.T
 	host   string
 	dir    string
-	id     *transport.TLSIdentity
+	id     atomic.Pointer[transport.TLSIdentity]
 	silent atomic.Value // the name of a node that this one does not reach
 
 	mu     sync.Mutex
@@ -55,7 +56,7 @@ type membership struct {
 	nodes map[string]*node
 }
 
-func (m membership) Identity() *transport.TLSIdentity { return m.self.id }
+func (m membership) Identity() *transport.TLSIdentity { return m.self.id.Load() }
 func (m membership) Roster() *records.Roster          { return m.self.known() }
 func (m membership) AwaitRoster(context.Context)      {}
 func (m membership) AddrOf(name string) string        { return m.nodes[name].addr() }
@@ -71,12 +72,13 @@ func newNodes(t *testing.T) (a, b, c *node) {
 	must(t, err)
 	nodes := map[string]*node{}
 	for _, name := range []string{"a", "b", "c"} {
-		n := &node{t: t, id: id, dir: t.TempDir(), host: fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()/256%254, os.Getpid()%256, 1+lastHost.Add(1)%254)}
+		n := &node{t: t, dir: t.TempDir(), host: fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()/256%254, os.Getpid()%256, 1+lastHost.Add(1)%254)}
 		n.Registry = &registry.Registry{
 			Node: name, Dir: n.dir, Command: []string{program, "etcd"}, Log: slog.New(slog.DiscardHandler),
 			Cluster: membership{n, nodes}, Silence: n.silenceOf,
 			Adopt: func(_ context.Context, roster *records.Roster) error { n.adopt(roster); return nil },
 		}
+		n.id.Store(id)
 		nodes[name] = n
 	}
 	for _, n := range nodes {
@@ -342,3 +344,26 @@ func TestMemberIsAdded(t *testing.T) {
 }
 
 func (membership) IsTrusted() bool { return true }
+
+func TestBootstrapFollowsARotation(t *testing.T) {
+	a, _, _ := newNodes(t)
+	authority, err := a.id.Load().NextAuthority()
+	must(t, err)
+	stored, err := a.id.Load().UnderAuthority(authority)
+	must(t, err)
+	rotated, err := transport.ParseTLSIdentity(stored)
+	must(t, err)
+	var rotation sync.WaitGroup
+	defer rotation.Wait()
+	rotation.Go(func() { // long before the new member answers
+		for !a.hasCredentials() && wait.Sleep(t.Context(), time.Millisecond) {
+		}
+		a.id.Store(rotated)
+	})
+	a.bootstrap(1)
+}
+
+func (n *node) hasCredentials() bool {
+	_, err := os.Stat(filepath.Join(n.dir, "ca.crt"))
+	return err == nil
+}
