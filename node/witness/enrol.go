@@ -49,8 +49,9 @@ func (w *witnessServer) enrol(request transport.WitnessEnrolRequest, isMember fu
 	defer w.enrolMu.Unlock()
 	record, err := w.loadClusterRecord(request.Cluster)
 	var claimed error
-	isOverride := false
+	isOverride, renewal := false, "`vmctl witness token`"
 	if err == nil {
+		renewal += ", or to replace the cluster's pins with `vmctl witness token --cluster " + request.Cluster + "`,"
 		claimed = checkIDUnclaimed(request, record.Trust, isMember)
 		isOverride, err = w.isOverride(request, record.Name)
 	} else if errors.Is(err, store.ErrNotFound) {
@@ -62,7 +63,7 @@ func (w *witnessServer) enrol(request transport.WitnessEnrolRequest, isMember fu
 	if isOverride {
 		return w.override(request, record)
 	}
-	if err := w.useToken(request.Secret, func() error { return claimed }); err != nil {
+	if err := w.useToken(request.Secret, renewal, func() error { return claimed }); err != nil {
 		return err
 	}
 	if err := w.storeClusterRecord(request.Cluster, record); err != nil {

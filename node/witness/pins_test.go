@@ -54,6 +54,9 @@ func TestOnlyTheClustersTokenOverrulesAThief(t *testing.T) {
 	token := clusterToken(t, dir, "shop")
 	expect("the cluster's token", enrol(a, addr, token), "")
 	expect("the same token again", enrol(stolen, addr, token), api.Unsafe)
+	if err := enrol(a, addr, token); err == nil || !strings.Contains(err.Error(), "witness token --cluster "+a.Cluster) {
+		t.Errorf("the owner, with the same token again: %v", err)
+	}
 	expect("the owner afterwards", sendPins(t, dir, addr, a), "")
 	stop()
 	addr, _ = start(t, dir)

@@ -99,8 +99,8 @@ func (w *witnessServer) writeSecret(name string, data []byte) error {
 }
 
 // useToken verifies secret against the current token and calls check. If both succeed, it replaces
-// the token, so that each token is valid once. The caller must hold enrolMu.
-func (w *witnessServer) useToken(secret []byte, check func() error) error {
+// the token, so that each token is valid once. renewal names the commands that print another. The caller must hold enrolMu.
+func (w *witnessServer) useToken(secret []byte, renewal string, check func() error) error {
 	text, err := ReadEnrolToken(w.config.StateDir)
 	if err != nil {
 		return err
@@ -110,7 +110,7 @@ func (w *witnessServer) useToken(secret []byte, check func() error) error {
 		return fmt.Errorf("the token file of the witness is damaged; remove the file and restart the witness: %w", err)
 	}
 	if subtle.ConstantTimeCompare(token.Secret, secret) != 1 {
-		return refuse(model.Unsafe, "the token is not valid, or not valid any more; get a new one with `vmctl witness token` on the witness")
+		return refuse(model.Unsafe, "the token is not valid, or not valid any more; get a new one with "+renewal+" on the witness")
 	}
 	if err := check(); err != nil {
 		return err
