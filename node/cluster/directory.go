@@ -182,7 +182,7 @@ func (p *Peers) search(ctx context.Context, node, hint string) {
 	if p.Members.IsGrown() && p.SyncWith(ctx, node) == nil || hint != "" && hint != known && p.follow(ctx, node, hint) == nil {
 		return
 	}
-	if !errors.Is(p.Members.ProbeAt(ctx, node, known), transport.ErrUntrusted) || p.Members.Keyring().Pins[node].IsRevoked() {
+	if !errors.Is(p.Members.ProbeAt(ctx, node, known), transport.ErrUntrusted) || p.IsRevoked(node) {
 		return
 	}
 	record, _ := p.Members.MembershipAndTLSIdentity()

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"math"
 	"net"
 	"net/netip"
 	"slices"
@@ -67,6 +68,9 @@ func (p *Peers) IsMember(node string) bool {
 
 // IsExpelled reports whether the cluster has removed the named node.
 func (p *Peers) IsExpelled(node string) bool { return p.Members.IsExpelled(node) }
+
+// IsRevoked reports whether the present host of the named node is shut out.
+func (p *Peers) IsRevoked(node string) bool { return p.Members.Keyring().Pins[node].IsRevoked() }
 
 // PartnerOf returns the node that shares a guest with this one: the node of the guest's replica if this node owns
 // the guest, and its owner otherwise. It returns "" if there is none.
@@ -149,6 +153,15 @@ func (p *Peers) AgentStarted() time.Time { return p.Presence.started }
 
 // Silence returns for how long a node has been unreachable, or 0.
 func (p *Peers) Silence(node string) time.Duration { return p.Presence.Silence(node) }
+
+// Absence is like Silence, but endless for a revoked host, which is not worth waiting for.
+func (p *Peers) Absence(node string) time.Duration {
+	silence := p.Silence(node)
+	if silence > 0 && p.IsRevoked(node) {
+		return math.MaxInt64
+	}
+	return silence
+}
 
 // InstallationOf returns a number that rises whenever a new host takes the node's name.
 func (p *Peers) InstallationOf(node string) uint64 {

@@ -8,12 +8,14 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"vmctl/node/api"
 	"vmctl/packaging/lab"
+	"vmctl/vm/wait"
 )
 
 // waitForKeys waits until each host knows that all keys are pinned and confirmed.
@@ -95,9 +97,53 @@ func TestRevokeARunningOwner(t *testing.T) {
 	if state := c.ownEntry(c.A).State; state != api.MemberRemoved {
 		t.Errorf("the revoked host reports the state %q, so a remote would keep using it", state)
 	}
+	c.expectOutput(c.B, "status", "the host of a is revoked")
+	c.expectOutput(c.A, "status", "peer-lost")
+	c.expectRefusal(c.A, "ha promote "+lab.GuestName+" --confirm-peer-off", "does not accept this node")
+	if out := c.run(c.A, "status"); strings.Contains(out, "ha promote") {
+		t.Errorf("the revoked host advises a promotion:\n%s", out)
+	}
 	c.must(c.A.JoinVia(t.Context(), c.B))
 	c.waitProtected()
 	c.expectShopOn(c.A, c.powerCut(c.B))
+}
+
+// The delay of re-protection is five minutes, and so longer than the test's patience.
+func TestRevokedHostIsNotAwaited(t *testing.T) {
+	c := newCluster(t, 4)
+	c.run(c.A, "backup target add usb dir:"+t.TempDir())
+	c.run(c.A, "--node a vm create till --memory 32M --disk 16M --protection restart --replica-on c --start")
+	c.guests++
+	c.waitProtected()
+	c.lose(c.Node("c"))
+	c.run(c.A, "cluster revoke c")
+	c.expectOutput(c.B, "status", "the host of c is revoked")
+	c.eventually(func() error {
+		view, err := c.A.API().Status(t.Context())
+		if err == nil && (!slices.Equal(view.Cluster.Etcd.Members, []string{"a", "b", "d"}) || view.VMs[0].Replica == nil || view.VMs[0].Replica.Node == "c") {
+			err = fmt.Errorf("etcd runs on %v, and the replica is %+v", view.Cluster.Etcd.Members, view.VMs[0].Replica)
+		}
+		return err
+	})
+	c.run(c.A, "backup target rekey usb --key-file "+t.TempDir()+"/key")
+}
+
+func TestNewNodeMissesARotation(t *testing.T) {
+	for _, delay := range []time.Duration{0, time.Second, 2 * time.Second} { // etcd adds, starts and promotes its member
+		t.Run(delay.String(), func(t *testing.T) {
+			c := newGrownPair(t, 3)
+			late := c.Node("c")
+			c.must(late.JoinVia(t.Context(), c.A))
+			wait.Sleep(t.Context(), delay)
+			c.lose(late)
+			c.run(c.A, "cluster rotate-keys")
+			c.powerOn(late)
+			began := time.Now()
+			c.waitForEtcd()
+			c.waitForKeys(c.Nodes()...)
+			t.Log("etcd was complete after", time.Since(began))
+		})
+	}
 }
 
 func TestThiefReachesTheWitnessFirst(t *testing.T) {

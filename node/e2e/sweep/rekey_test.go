@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	oldTargetKey, newTargetKey = "old key", "new key"
+	oldTargetKey, newTargetKey = "old key", "a brand new key"
 	rekeyedFact                = "target/rekeyed"
 )
 

@@ -18,7 +18,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-const maxKeyLength = 4096
+// The limits of a new key. Whoever has the repository can try keys at leisure.
+const minKeyLength, maxKeyLength = 12, 4096
 
 // Rekey implements api.TargetRekeyer. The commit point is the target's record with the new key. That record keeps the
 // former keys, so the nodes can open the repository at every step, and also the disks that are not mounted now.
@@ -72,12 +73,13 @@ func acceptNewKey(p records.BackupTarget, keyInUse, text string) (string, error)
 	switch {
 	case keyInUse == "":
 		return "", api.Errorf(api.Conflict, "it is not encrypted").WithHint("Add a new target, which is always encrypted.")
-	case strings.TrimSpace(key) == "" || len(key) > maxKeyLength || strings.Contains(key, "\x00"):
-		return "", api.Errorf(api.Usage, "the new key must be a text of 1 to %d bytes", maxKeyLength).WithHint(hint)
 	case key == keyInUse:
 		return "", api.Errorf(api.Conflict, "it already has this key").WithHint("If you are repeating an interrupted change, it is complete. " + hint)
 	case slices.Contains(targetKeys(p)[1:], key):
 		return "", api.Errorf(api.Conflict, "this is one of its earlier keys, which a lost host may know").WithHint(hint)
+	case key == p.Key: // a rotated disk follows, however short the key is that `backup target add` has accepted
+	case len(strings.TrimSpace(key)) < minKeyLength || len(key) > maxKeyLength || strings.Contains(key, "\x00"):
+		return "", api.Errorf(api.Usage, "the new key must be a text of %d to %d bytes", minKeyLength, maxKeyLength).WithHint(hint)
 	}
 	return key, nil
 }
@@ -94,10 +96,10 @@ func whoLacksKey(absentNodes, otherOrigins []string) (warnings []string) {
 	return warnings
 }
 
-// unsyncedNodes exchanges records with the other nodes, and returns those with which that has failed.
+// unsyncedNodes exchanges records with the other nodes, and returns those with which that has failed and that are not revoked.
 func (ts *Targets) unsyncedNodes(ctx context.Context) []string {
 	synced := ts.Peers.SyncAll(ctx)
-	return slices.DeleteFunc(ts.Peers.Names(), func(node string) bool { return slices.Contains(synced, node) })
+	return slices.DeleteFunc(ts.Peers.Names(), func(node string) bool { return slices.Contains(synced, node) || ts.Peers.IsRevoked(node) })
 }
 
 // otherOrigins names the other clusters that have backups in a target. A damaged record must not prevent a change of key.

@@ -21,6 +21,8 @@ import (
 	"vmctl/snapshot/repository"
 )
 
+const newKey = "a brand new key"
+
 func (b *fixture) rekey(key string, force bool) error {
 	_, err := b.Rekey(b.t.Context(), "nas", api.RekeyOptions{Key: key, Force: force})
 	return err
@@ -52,9 +54,9 @@ func TestRekeyOfABucketUnderABackupAndARestore(t *testing.T) {
 	b.Must(err)
 	first, second := snapshotstest.RandomBytes(1, 1<<20), snapshotstest.RandomBytes(2, 3<<20)
 	restoring, before := b.backup("nas", b.snapshot("web", "first", first)), b.target("nas")
-	snap, rekey := b.snapshot("web", "second", second), sync.OnceValue(func() error { return b.rekey("new", false) })
+	snap, rekey := b.snapshot("web", "second", second), sync.OnceValue(func() error { return b.rekey(newKey, false) })
 	_, err = b.copyAndRecord(t.Context(), before, snap, func(int64) { _ = rekey() })
-	b.expectKeyInUse("new")
+	b.expectKeyInUse(newKey)
 	b.Must(errors.Join(err, rekey()))
 	_, err = b.listTarget(t.Context(), before) // as the retention after that backup does
 	b.Must(err)
@@ -65,12 +67,12 @@ func TestRekeyOfABucketUnderABackupAndARestore(t *testing.T) {
 func TestRekeyOfRotatedDisks(t *testing.T) {
 	b := newFixture(t)
 	swap := b.addSecondDisk(b.addDirectoryTarget("nas"))
-	b.Must(b.rekey("new", false))
+	b.Must(b.rekey(newKey, false))
 	swap()
 	if view := b.targetStatus(t.Context(), b.target("nas")); view.Reason != "" || !view.EarlierKey {
 		t.Errorf("the disk that was away: %+v", view)
 	}
-	b.Must(b.rekey("new", false))
+	b.Must(b.rekey(newKey, false))
 	if view := b.targetStatus(t.Context(), b.target("nas")); view.Reason != "" || view.EarlierKey {
 		t.Errorf("after its own change: %+v", view)
 	}
@@ -82,14 +84,14 @@ func TestRekeyOfASharedTarget(t *testing.T) {
 	other, disk := otherSite(t, "leeds", dir), snapshotstest.RandomBytes(1, 1<<20)
 	snap := other.snapshot("till", "first", disk)
 	other.backup("nas", snap)
-	if err := b.rekey("new", false); !strings.Contains(fmt.Sprint(err), "cluster leeds") {
+	if err := b.rekey(newKey, false); !strings.Contains(fmt.Sprint(err), "cluster leeds") {
 		t.Fatalf("without force: %v", err)
 	}
-	b.Must(b.rekey("new", true))
-	if err := other.rekey("theirs", true); !strings.Contains(fmt.Sprint(err), "wrong key") {
+	b.Must(b.rekey(newKey, true))
+	if err := other.rekey("their own new key", true); !strings.Contains(fmt.Sprint(err), "wrong key") {
 		t.Fatalf("with the old key: %v", err)
 	}
-	_, err := other.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir, Key: "new"})
+	_, err := other.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir, Key: newKey})
 	b.Must(err)
 	other.expectBackup("nas", snap, disk)
 }
@@ -102,13 +104,13 @@ func TestRekeyRecovery(t *testing.T) {
 	b.Must(err)
 	expect := func(when string, wantCompleted bool, wantErr error) {
 		t.Helper()
-		op := operation.Record{Source: "nas", Repository: r.ID(), KeyDigest: keyDigest("new")}
+		op := operation.Record{Source: "nas", Repository: r.ID(), KeyDigest: keyDigest(newKey)}
 		if completed, err := b.recoverRekey(t.Context(), op); completed != wantCompleted || !errors.Is(err, wantErr) {
 			t.Fatalf("%s: got %t, %v", when, completed, err)
 		}
 	}
 	expect("before the commit", false, nil)
-	b.Must(errors.Join(b.catalog.putKeyFirst(b.target("nas"), "new"), os.Rename(dir, dir+".away")))
+	b.Must(errors.Join(b.catalog.putKeyFirst(b.target("nas"), newKey), os.Rename(dir, dir+".away")))
 	expect("without a disk", false, repository.ErrUnreachable)
 	b.Must(os.Rename(dir+".away", dir))
 	swap()
@@ -116,22 +118,22 @@ func TestRekeyRecovery(t *testing.T) {
 	swap()
 	b.expectKeyInUse("key")
 	expect("after the commit", true, nil)
-	b.expectKeyInUse("new")
-	b.Must(b.rekey("newer", false))
+	b.expectKeyInUse(newKey)
+	b.Must(b.rekey(newKey+"2", false))
 	expect("after a later change", false, nil)
-	b.expectKeyInUse("newer")
+	b.expectKeyInUse(newKey + "2")
 }
 
 func TestRetiredKeyStaysRetired(t *testing.T) {
 	b := newFixture(t)
 	dir := b.addDirectoryTarget("nas")
 	swap, retired := b.addSecondDisk(dir), b.target("nas").Key
-	b.Must(b.rekey("new", false))
+	b.Must(b.rekey(newKey, false))
 	swap()
 	add := func(key string) {
 		t.Helper()
 		view, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir, Key: key})
-		if b.Must(err); b.target("nas").Key != "new" || !strings.Contains(fmt.Sprint(view.Warnings), "earlier key") {
+		if b.Must(err); b.target("nas").Key != newKey || !strings.Contains(fmt.Sprint(view.Warnings), "earlier key") {
 			t.Errorf("the key is %q, and the warnings are %q", b.target("nas").Key, view.Warnings)
 		}
 		b.expectKeyInUse(retired)
@@ -139,7 +141,7 @@ func TestRetiredKeyStaysRetired(t *testing.T) {
 	add(retired)
 	add(" " + retired)
 	b.addSecondDisk(dir)
-	b.expectKeyInUse("new")
+	b.expectKeyInUse(newKey)
 	b.Must(errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)))
 	add(retired)
 }

@@ -26,6 +26,10 @@ func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confi
 	if err != nil {
 		return api.VM{}, err
 	}
+	if !p.Peers.IsTrusted() { // it reaches no node, so each seems to be off
+		return api.VM{}, api.Errorf(api.Unsafe, "promote %s: the cluster does not accept this node, and may run the guest elsewhere", g.Name()).
+			WithHint("See `vmctl status`.")
+	}
 	// Refuse if this node has no disks of the guest. The lease protocol treats a missing replica
 	// like an outdated one, which the operator may force, so it would take the guest from the only
 	// node that has its disks.

@@ -217,6 +217,6 @@ func (a *Adopter) configure(ctx context.Context, change func(*ha.ClusterConfig))
 func NewRegistry(base service.Base, program string, adopter *Adopter) *registry.Registry {
 	return &registry.Registry{
 		Node: base.Node, Dir: filepath.Join(base.StateDir, "etcd"), Command: []string{program, "etcd"}, Log: base.Log,
-		Cluster: base.Peers.Members, Adopt: adopter.AdoptRoster, Silence: base.Peers.Silence,
+		Cluster: base.Peers.Members, Adopt: adopter.AdoptRoster, Silence: base.Peers.Absence,
 	}
 }

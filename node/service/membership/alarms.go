@@ -9,6 +9,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/api"
+	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/lease"
@@ -146,7 +147,7 @@ func (l *LeaseAlarms) OnNotice(action ha.Action) {
 func (l *LeaseAlarms) raiseCoreAlarm(a ha.Alarm) {
 	if a.Kind == ha.AlarmPeerLost {
 		peer, _ := l.Peers.Members.Peer()
-		l.Peers.Monitor.SetContactLost(peer.Name, a.On, a.Text)
+		l.Peers.Monitor.SetContactLost(peer.Name, a.On, describeLoss(l.Peers, peer.Name, a.Text))
 		return
 	}
 	if g := l.Guests.Get(string(a.Guest)); a.Kind == ha.AlarmUnprotected && !a.On && g != nil && g.IsChangingPair() {
@@ -159,13 +160,21 @@ func (l *LeaseAlarms) raiseCoreAlarm(a ha.Alarm) {
 	name := l.Guests.NameOf(a.Guest)
 	var advice []string
 	g := l.Guests.Get(string(a.Guest))
-	if a.Kind == ha.AlarmNotTakenOver && a.On && g != nil && service.BlocksFailoverPersistently(g.State().LeaseVerdict().Verdict) {
+	if a.Kind == ha.AlarmNotTakenOver && a.On && g != nil && l.Peers.IsTrusted() && service.BlocksFailoverPersistently(g.State().LeaseVerdict().Verdict) {
 		advice = append(advice, fmt.Sprintf("If host %s is off, and only then, run on %s: %s", g.OwnerName(), l.Node, service.PromoteCommandLine(name)))
 		if l.Peers.Members.IsGrown() { // the command depends on the other nodes and on etcd
 			advice = []string{"`vmctl status` names the command that starts it"}
 		}
 	}
 	l.Alarms.RaiseOrClear(string(a.Kind), name, a.On, text, advice...)
+}
+
+// describeLoss keeps a user from waiting for a host that cannot return.
+func describeLoss(peers *cluster.Peers, node, text string) string {
+	if peers.IsRevoked(node) {
+		return "the host of " + node + " is revoked, and must be replaced"
+	}
+	return text
 }
 
 // coreStatus merges the status of all lease cores, for the alarms that an earlier agent has left.
@@ -269,7 +278,7 @@ func (s *Service) WatchMembers(ctx context.Context) {
 			}
 			silence := min(s.Peers.Silence(node), time.Since(joinedAt[node]))
 			s.Peers.Monitor.SetContactLost(node, silence > service.RequestTimeout,
-				fmt.Sprintf("%s has been unreachable for %v", node, silence.Round(time.Second)))
+				describeLoss(s.Peers, node, fmt.Sprintf("%s has been unreachable for %v", node, silence.Round(time.Second))))
 		}
 	}
 	if s.Peers.Members.Roster() == nil {

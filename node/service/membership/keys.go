@@ -13,6 +13,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
+	"vmctl/node/operation"
 	"vmctl/node/service"
 	"vmctl/node/transport"
 	"vmctl/node/transport/keyring"
@@ -113,6 +114,12 @@ func (s *Service) RotateKeys(ctx context.Context) (api.Cluster, error) {
 	const attempt = "rotate the keys"
 	if err := s.checkMayChangeKeys(attempt); err != nil {
 		return api.Cluster{}, err
+	}
+	if running, err := s.Guests.HostOperations(); err != nil {
+		return api.Cluster{}, service.Prefixed(attempt, err)
+	} else if running.Has(operation.OfKind(operation.Upgrade)) { // etcd's restart could halt it
+		return api.Cluster{}, api.Errorf(api.Conflict, "%s: the site's upgrade has not ended", attempt).
+			WithHint("Wait for it, or give it up with `vmctl upgrade pause --drop`.")
 	}
 	s.Peers.SyncAll(ctx)
 	witness, err := currentWitness(ctx, s.Peers.Members, s.core)

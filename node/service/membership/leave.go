@@ -162,7 +162,7 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 	attempt := "remove node " + node
 	_, isMember := s.Peers.Members.Member(node)
 	isUp := slices.Contains(s.Peers.SyncAll(ctx), node) || s.Peers.Members.IsGrown() && s.Peers.IsReachable(node)
-	isUp = isUp && !s.Peers.Members.Keyring().Pins[node].IsRevoked()
+	isUp = isUp && !s.Peers.IsRevoked(node)
 	var owned, replicated []string
 	lastCopy := ""  // a guest whose only reachable copy is on that node
 	dependent := "" // a guest whose only lease may come from that node's third vote

@@ -28,7 +28,8 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 	}
 	// An unprotected guest has a copy here only from its migration until the destination has confirmed that.
 	hasCopy := now.Record().Spec.Protection.Level != specs.ProtectNone || !now.ShouldRun() && now.LocalState().SwitchedOver != nil
-	if !hasCopy || now.IsUnseated() || s.Peers.IsExpelled(s.Node) || !now.ShouldRun() && (now.IsOwner() || s.Peers.IsReachable(now.OwnerName())) {
+	isShutOut := s.Peers.IsExpelled(s.Node) || !s.Peers.IsTrusted()
+	if !hasCopy || now.IsUnseated() || isShutOut || !now.ShouldRun() && (now.IsOwner() || s.Peers.IsReachable(now.OwnerName())) {
 		return nil
 	}
 	core, err := s.core.GuestStatus(ctx, g.ID)

@@ -216,6 +216,8 @@ func (p *placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cau
 	case !roster.Has(partner):
 		return "", "node " + partner + " was removed", isProtected
 	case !isProtected:
+	case p.Peers.IsRevoked(partner) && p.Peers.Silence(partner) > 0:
+		return "", "the host of node " + partner + " is revoked", true
 	case p.Peers.Silence(partner) > roster.ReprotectAfter:
 		return "", fmt.Sprintf("node %s has been unreachable for more than %v", partner, roster.ReprotectAfter), true
 	case wanted == partner:

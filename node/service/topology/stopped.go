@@ -49,9 +49,9 @@ const rebootAllowance = 5 * time.Minute
 // IsOverdue reports whether a node has been unreachable for longer than a reboot takes.
 func (s *Service) IsOverdue(node string) bool {
 	if roster := s.Peers.Members.Roster(); roster.IsActive() {
-		return s.Peers.Silence(node) > roster.ReprotectAfter
+		return s.Peers.Absence(node) > roster.ReprotectAfter
 	}
-	return s.Peers.Silence(node) > rebootAllowance
+	return s.Peers.Absence(node) > rebootAllowance
 }
 
 // isDueToSettle reports whether the guest's replica has become complete, or is not needed.
