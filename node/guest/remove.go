@@ -208,7 +208,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 			}
 			left = append(left, g.removalFile(d.Path, what))
 		}
-		if !current || file.Path == d.Path || disk.IsDeleted(file.Path) {
+		if !current || file.Path == d.Path || g.isKnownMissing(context.Background(), file.Path) {
 			continue
 		}
 		path, err := g.MoveDiskFileOutOfGuestDir(d.Name, file)

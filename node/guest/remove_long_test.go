@@ -13,7 +13,7 @@ import (
 )
 
 // The user's file is outdated, so the moved disk has the only current data.
-func TestRemovalNeverPassesOverALockedDisk(t *testing.T) {
+func TestRemovalLeavesALockedDisk(t *testing.T) {
 	g, dir := newTestGuest(t, "a"), t.TempDir()
 	moved := vm.DiskFile{Path: dir + "/moved.raw", Format: specs.FormatRaw}
 	statetest.SetState(g, func(s *statetest.StateFields) {
@@ -26,16 +26,9 @@ func TestRemovalNeverPassesOverALockedDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	unlock := statetest.LockDir(t, dir)
-	if left, err := g.preserveUserDisks(); err == nil {
-		t.Errorf("the removal continues, and leaves only %+v", left)
-	}
-	unlock()
+	statetest.LockDir(t, dir)
 	left, err := g.preserveUserDisks()
-	if err != nil || len(left) != 1 {
-		t.Fatalf("after the unlocking, the removal leaves %+v: %v", left, err)
-	}
-	if data, err := os.ReadFile(left[0].Path); string(data) != "data" {
-		t.Errorf("%s has %q: %v", left[0].Path, data, err)
+	if err != nil || len(left) != 1 || left[0].Path != moved.Path || g.DiskFile(g.Spec().Disks[0]) == moved {
+		t.Errorf("the removal would delete the disk, and leaves only %+v: %v", left, err)
 	}
 }

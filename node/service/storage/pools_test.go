@@ -1,11 +1,16 @@
 package storage_test
 
 import (
+	"errors"
 	"fmt"
+	"os"
+	"strings"
 	"testing"
 
+	"vmctl/node/api"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
+	"vmctl/vm"
 	"vmctl/vm/specs"
 )
 
@@ -18,6 +23,26 @@ func TestDisksOutsidePools(t *testing.T) {
 		}))
 		if got, want := fmt.Sprint(n.Storage.DisksOutsidePools()), fmt.Sprintf("[%s/own %[1]s/replica]", dir); got != want {
 			t.Errorf("got %s, want %s", got, want)
+		}
+	})
+}
+
+// The user's file is outdated, so the disk in the pool has the only current data.
+func TestRemovalLeavesAUsersDiskInAnAbsentPool(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		dir, own := t.TempDir(), t.TempDir()+"/own.raw"
+		_, err := n.Storage.AddPool(t.Context(), api.PoolOptions{Name: "fast", Location: "dir:" + dir})
+		n.Must(errors.Join(err, os.WriteFile(own, make([]byte, 1<<20), 0o600)))
+		n.InstallQEMUImg()
+		spec := agenttest.Spec("db", specs.ProtectNone)
+		spec.Disks = []specs.Disk{{Name: "data", Path: own, Format: specs.FormatRaw}}
+		g, moved := n.Guests.Get(n.MustCreate(spec)), vm.DiskFile{Path: dir + "/a/db-data.raw", Format: specs.FormatRaw}
+		n.Must(errors.Join(os.MkdirAll(dir+"/a", 0o700), os.WriteFile(moved.Path, []byte("current"), 0o600)))
+		n.Must(g.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile("data", moved) }))
+		n.Must(errors.Join(os.Rename(dir, dir+".away"), os.Mkdir(dir, 0o700)))
+		report, err := n.Remover.RemoveVM(t.Context(), "db", false)
+		if n.Must(err); !strings.Contains(fmt.Sprint(report.Left), "the current data of disk data") {
+			t.Errorf("the disk will be deleted when its pool returns: %+v", report)
 		}
 	})
 }
