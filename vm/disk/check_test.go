@@ -8,12 +8,13 @@ import (
 	"testing"
 )
 
+// With small clusters, the report of qemu-img is longer than what is kept of it.
 func TestLazyRefcountsAreNoDamage(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lazy.qcow2")
-	if out, err := exec.Command("qemu-img", "create", "-f", "qcow2", "-o", "lazy_refcounts=on", path, "8M").CombinedOutput(); err != nil {
+	if out, err := exec.Command("qemu-img", "create", "-f", "qcow2", "-o", "lazy_refcounts=on,cluster_size=8k", path, "8M").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	out, _ := exec.Command("qemu-io", "-c", "write 0 1M", "-c", "flush", "-c", "sigraise 9", path).CombinedOutput()
+	out, _ := exec.Command("qemu-io", "-c", "write 0 7M", "-c", "flush", "-c", "sigraise 9", path).CombinedOutput()
 	if info, err := (QEMUImg{}).Info(t.Context(), path); err != nil || !info.Dirty {
 		t.Fatalf("the crash has left no dirty image: %v: %s", err, out)
 	}

@@ -1,6 +1,9 @@
 package sandbox
 
-import "cmp"
+import (
+	"bytes"
+	"cmp"
+)
 
 // MessageLimit is the default limit of an Output.
 const MessageLimit = 64 << 10
@@ -21,4 +24,10 @@ func (o *Output) Write(p []byte) (int, error) {
 // Bytes returns what has been kept.
 func (o *Output) Bytes() []byte { return o.data }
 
-func (o *Output) String() string { return string(o.data) }
+// String omits a last line that the limit may have cut, so that a caller can parse every line.
+func (o *Output) String() string {
+	if end := bytes.LastIndexByte(o.data, '\n'); end >= 0 && len(o.data) == cmp.Or(o.Limit, MessageLimit) {
+		return string(o.data[:end+1])
+	}
+	return string(o.data)
+}
