@@ -53,6 +53,7 @@ type Secondary struct {
 	kernelSilent   chan struct{} // signals that a fast failover waits for a sync of the replica; capacity 1
 	storageFailure atomic.Value  // a string that says how the replica's storage has failed; unset or "" if it works
 	servedBytes    atomic.Int64  // bytes of memory served in post-copy migrations
+	hiddenAt       atomic.Int64  // nanoseconds from the host's boot until a disk's volume was last found locked
 }
 
 // NewSecondary returns the secondary for a guest. It does not open the replica.

@@ -65,7 +65,7 @@ func TestLockedDeviceIsAwaited(t *testing.T) {
 		t.Helper()
 		for path, want := range reasons {
 			s.put(func(p *records.LocalState) { p.UseUserSuppliedDiskFile(specs.Disk{Name: "d1", Path: path}) })
-			if why := s.unmountedDisk(); !strings.Contains(why, want) || strings.Contains(why, "/etc/crypttab") != (want != "") {
+			if why := s.unmountedDisk(); !strings.Contains(why, want) || strings.Contains(why, "/etc/crypttab") != strings.Contains(want, "vm-db") {
 				t.Errorf("%s: %q", path, why)
 			}
 		}
@@ -79,7 +79,8 @@ func TestLockedDeviceIsAwaited(t *testing.T) {
 		"/dev/sdx": "", "/dev/disk/by-id/wwn-1": "", "/dev/shm/disk": "",
 	})
 	must(t, errors.Join(os.Mkdir("/dev/mapper", 0o700), os.WriteFile("/dev/mapper/vm-db", nil, 0o600)))
-	expect(map[string]string{"/dev/mapper/vm-old": "", "/dev/mapper/vm": "", "/dev/vg/db": ""})
+	const late = "has not appeared yet" // udev or the user has yet to activate what is inside
+	expect(map[string]string{"/dev/mapper/vm-old": late, "/dev/mapper/vm": late, "/dev/vg/db": late})
 }
 
 func TestExportNeverOmitsALockedReplica(t *testing.T) {

@@ -28,7 +28,7 @@ func (s *Secondary) isExternal(d records.RelocatedDisk) bool {
 	return filepath.Dir(d.Path) != s.guest.Layout.DisksDir()
 }
 
-// deviceWait is how long after the host's boot a missing block device counts as late rather than lost.
+// deviceWait is how long after the host's boot, or the unlocking of a volume, a missing block device counts as late rather than lost.
 const deviceWait = 5 * time.Minute
 
 // unmountedDisk describes a disk whose volume is locked or not mounted yet, or returns "". Creating a
@@ -55,9 +55,10 @@ func (s *Secondary) unmountedDisk() string {
 			return fmt.Sprintf("disk %s: %s", d.Name, problem)
 		}
 		if why := s.host.whyHidden(d.Path); why != "" {
+			s.hiddenAt.Store(int64(boottime.NowNS()))
 			return fmt.Sprintf("disk %s: %s", d.Name, why)
 		}
-		if disk.IsHostDevice(d.Path) && time.Duration(boottime.NowNS()) < deviceWait {
+		if disk.IsHostDevice(d.Path) && time.Duration(int64(boottime.NowNS())-s.hiddenAt.Load()) < deviceWait {
 			return fmt.Sprintf("disk %s: the device %s has not appeared yet", d.Name, d.Path)
 		}
 	}
