@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
+	"fmt"
 	"maps"
 	"regexp"
 	"slices"
@@ -42,12 +43,14 @@ type account struct {
 	TOTPSeed       string   `msgpack:",omitempty"` // empty without a second factor
 	TOTPFirstStep  int64    `msgpack:",omitempty"` // time step of the code that confirmed the seed, which is thereby spent
 	RecoveryHashes []string `msgpack:",omitempty"`
+	FactorChanges  int      `msgpack:",omitempty"`
 }
 
 func (a account) passwordHash() string { return strings.TrimPrefix(a.Hash, secondFactorMark) }
 
-// basis changes with everything that must end the user's sessions. The recovery codes are new with each second factor.
-func (a account) basis() string { return a.Hash + string(a.Role) + strings.Join(a.RecoveryHashes, "") }
+// basis changes with everything that must end the user's sessions. Two nodes of a partition can count alike, but their recovery
+// codes differ.
+func (a account) basis() string { return fmt.Sprint(a.Hash, a.Role, a.RecoveryHashes, a.FactorChanges) }
 
 func (a account) isValid() bool {
 	return a.Hash != "" && (a.Expires.IsZero() || time.Now().Before(a.Expires))
@@ -146,6 +149,7 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 		if a.Recovery, err = k.changeSecondFactor(&stored, a.Name, *a.ChangeTOTP); err != nil {
 			return api.Account{}, err
 		}
+		stored.FactorChanges++
 	}
 	switch {
 	case keepsPassword:

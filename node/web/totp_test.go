@@ -94,11 +94,16 @@ func TestTOTPEnrolment(t *testing.T) {
 			}
 		}
 		n.older = ""
-		before := n.logIn(t, testPassword, "", nil)
-		first := n.setAnna(t, "", enrolment())
+		before, unused := n.logIn(t, testPassword, "", nil), n.logIn(t, testPassword, "", nil)
+		n.setAnna(t, "", enrolment())
 		if _, ok := n.Authenticate(before); ok {
 			t.Error("a session outlives the enrolment")
 		}
+		n.setAnna(t, "", &api.TOTPChange{Remove: true})
+		if _, ok := n.Authenticate(unused); ok {
+			t.Error("the removal of the second factor revives a session")
+		}
+		first := n.setAnna(t, "", enrolment())
 		if reply, _ := json.Marshal(first); !first.TOTP || strings.Contains(string(reply), testSeed) {
 			t.Errorf("the reply is %s", reply)
 		}
