@@ -6,8 +6,9 @@ export LC_ALL=C DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 APT_LISTCHA
 
 # Below /usr, because /var and /tmp may forbid programs.
 trial=/usr/lib/vmctl-trial
-held=
-trap 'rm -rf "$trial"; [ -z "$held" ] || apt-mark hold vmctl >/dev/null' EXIT
+# An installation clears a hold. This file remembers it through a power cut.
+held=$file.held
+trap 'rm -rf "$trial"; [ ! -e "$held" ] || { patiently apt-mark hold vmctl >/dev/null && rm "$held"; }' EXIT
 rm -rf "$trial"
 mkdir "$trial"
 
@@ -20,26 +21,29 @@ try_program() {
 	}
 }
 
-# Repeats apt-get for ten minutes while another run has a lock. apt itself would wait only for dpkg's.
-patient_apt() {
+# Repeats a command for ten minutes while another run of apt or dpkg has a lock. apt itself would wait for only one of them.
+patiently() {
 	for _ in $(seq 300); do
 		status=0
-		errors=$(apt-get "$@" 2>&1 >&3) || status=$?
-		case $status:$errors in 100:*'Could not get lock'*) sleep 2 ;; *) break ;; esac
+		errors=$("$@" 2>&1 >&3) || status=$?
+		case $status:$errors in 0:*) break ;; *'Could not get lock'* | *'locked by another process'*) sleep 2 ;; *) break ;; esac
 	done 3>&1
 	[ -z "$errors" ] || printf '%s\n' "$errors" >&2
 	return "$status"
 }
 
 apt_get() {
-	patient_apt -qq -y --no-remove --no-install-recommends -o Dpkg::Use-Pty=0 \
+	patiently apt-get -qq -y --no-remove --no-install-recommends -o Dpkg::Use-Pty=0 \
 		-o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold "$@"
 }
 
 installed() { dpkg-query -W -f '${Version}' vmctl; }
 
+# A user may have installed a later patch since the download.
+is_superseded() { dpkg --compare-versions "$(installed)" gt "$(dpkg-deb -f "$file" Version)"; }
+
 apt_apply() {
-	if [ "$version" != none ]; then
+	if [ "$version" != none ] && ! is_superseded; then
 		again=
 		# To apt, a repaired build of the installed version may be a downgrade.
 		[ "$(installed)" != "$(dpkg-deb -f "$file" Version)" ] || again='--reinstall --allow-downgrades'
@@ -51,9 +55,9 @@ apt_apply() {
 
 deb_download() {
 	if [ "$scope" = system ]; then
-		patient_apt -qq -o Acquire::Retries=3 -o APT::Update::Error-Mode=any update
+		patiently apt-get -qq -o Acquire::Retries=3 -o APT::Update::Error-Mode=any update
 	elif [ "$origin" = sources ]; then
-		patient_apt -qq -o Acquire::Retries=3 update || true # only vmctl's own source must work
+		patiently apt-get -qq -o Acquire::Retries=3 update || true # only vmctl's own source must work
 	fi
 	if [ "$version" != none ]; then
 		if [ "$origin" = sources ]; then
@@ -71,13 +75,13 @@ deb_download() {
 # Finishes an installation that a power cut has interrupted. apt reports what remains broken.
 deb_repair() {
 	# apt would replace a half-installed vmctl with the newest release.
-	case $version:$(dpkg-query -W -f '${Status}' vmctl) in none:*) ;; *reinstreq* | *half-installed) dpkg --unpack "$file" || true ;; esac
-	dpkg --force-confdef --force-confold --configure -a || true
+	case $version:$(dpkg-query -W -f '${Status}' vmctl) in none:*) ;; *reinstreq* | *half-installed) patiently dpkg --unpack "$file" ;; esac
+	patiently dpkg --force-confdef --force-confold --configure -a || true
 	apt_get --fix-broken install || true
 }
 
 deb_install() {
-	held=$(apt-mark showhold vmctl)
+	[ -z "$(apt-mark showhold vmctl)" ] || { : >"$held" && sync "$held" "${held%/*}"; }
 	deb_repair
 	apt_apply
 }

@@ -6,7 +6,7 @@ build() { # NAME VERSION [DEPENDENCY]
   install -D /bin/true "tree/usr/bin/$1"
   mkdir tree/DEBIAN
   printf '%s\n' "Package: $1" "Version: $2" 'Architecture: all' 'Maintainer: none' "Depends: ${3-}" 'Description: none' >tree/DEBIAN/control
-  printf '#!/bin/sh\n[ ! -e /trial/cut ] || kill -KILL $PPID\n' | install /dev/stdin tree/DEBIAN/preinst
+  printf '#!/bin/sh\n[ ! -e /trial/cut ] || kill -KILL -1\n' | install /dev/stdin tree/DEBIAN/preinst
   dpkg-deb -b tree "$1_$2_all.deb"
 }
 run() { sh install.sh deb "$1" "$2" /trial/vmctl.deb sources system; }
@@ -18,7 +18,7 @@ lock() {
 
 rm -rf /etc/apt/sources.list.d/* /etc/apt/apt.conf.d/* /var/lib/apt/lists/* /var/lib/dpkg/triggers/File
 : >/var/lib/dpkg/status
-for version in 0.4.0 0.5.0 0.6.0 0.7.0; do build vmctl $version; done
+for version in 0.4.0 0.5.0 0.6.0 0.6.1 0.7.0; do build vmctl $version; done
 for version in 1 2; do build library $version && build tool $version "library (= $version)"; done
 gpg --batch --passphrase '' --quick-generate-key Shop rsa2048 sign never
 ./repository.sh served Shop vmctl_0.[567].0_all.deb {library,tool}_2_all.deb
@@ -36,9 +36,20 @@ lock /var/lib/dpkg/lock-frontend
 run install 0.5.0
 expect 2 2 0.5.0
 
+rm -r served
+./repository.sh served Shop vmctl_0.[67].0_all.deb {library,tool}_2_all.deb
 run download 0.6.0
+apt-mark hold vmctl
 touch cut # the power fails in the middle of vmctl
-dpkg -i vmctl.deb && exit 1
+unshare --pid --fork sh -c 'sh install.sh deb install 0.6.0 /trial/vmctl.deb sources system; exit' && exit 1
 rm cut
+dpkg --configure -a || true # as another run of apt would, which then still has the lock
+lock /var/lib/dpkg/lock-frontend
 run install 0.6.0
 expect 2 2 0.6.0
+[ "$(apt-mark showhold)" = vmctl ]
+
+run download '0.6.*'
+dpkg -i vmctl_0.6.1_all.deb # a user is quicker, with a later patch
+run install '0.6.*'
+expect 2 2 0.6.1
