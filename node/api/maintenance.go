@@ -44,7 +44,7 @@ type NodeShutdownResult struct {
 	Warnings []string         `json:"warnings,omitempty"`
 }
 
-// MemberRemoved is the state in which a node shows itself between its removal from the cluster and its leaving.
+// MemberRemoved is the state in which a node shows itself from its removal, or its refusal as a copy, until it leaves.
 const MemberRemoved MemberState = "removed"
 
 // PhaseMovingReplica is the phase with which DrainProgress lists a guest whose replica is leaving the node.

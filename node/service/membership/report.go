@@ -17,7 +17,6 @@ import (
 	"vmctl/node/registry"
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
-	"vmctl/node/transport/lineage"
 	"vmctl/node/vote"
 	"vmctl/vm"
 	"vmctl/vm/network"
@@ -92,7 +91,7 @@ func (r *Reporter) Cluster(ctx context.Context) (api.Cluster, error) {
 			}
 		} else {
 			if r.describeSelf(&member); r.Peers.IsExpelled(r.Node) || r.Peers.Members.WasRefusedAsExpelled() ||
-				r.Peers.Members.Gate().Standing() == lineage.Replaced {
+				r.Peers.Members.Gate().Standing().IsFinal() {
 				member.State = api.MemberRemoved
 			}
 		}
