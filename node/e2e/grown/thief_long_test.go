@@ -17,6 +17,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"vmctl/ha/wire"
@@ -145,6 +146,9 @@ func (c *cluster) expectRefused(clusterID string, certs []tls.Certificate, hosts
 				conn, err := c.enter(d, clusterID, cert)
 				if conn != nil && err == nil {
 					c.t.Errorf("%s accepts the certificate of %v", d.addr, cert.Leaf.Subject)
+				}
+				if !slices.Contains(c.doorsOf(hosts...), d) { // a former member of etcd deletes its data a moment later
+					return nil
 				}
 				return err
 			})
