@@ -68,6 +68,9 @@ func TestUpgradeOfTheSystem(t *testing.T) {
 				h.run("touch /run/before-reboot")
 			}
 			s.hosts[0].run("vmctl vm set shop --failback when-synced --failback-delay 1")
+			if count == 3 { // it stays on c until the last turn, so its replica must not leave b meanwhile
+				s.hosts[1].run("vmctl --node b vm create till --memory 32M --disk 16M --protection resume --replica-on c --start; vmctl vm set till --replica-on ''")
+			}
 			s.hosts[0].run(startUpgrade + "--to 0.5.0 --system")
 			s.await(s.hosts[1], "a 0.5.0 done")
 			if guest, err := s.B.API().VM(t.Context(), "shop"); err != nil || guest.Owner == "a" {
@@ -80,6 +83,9 @@ func TestUpgradeOfTheSystem(t *testing.T) {
 			}
 			after, err := s.B.API().Status(t.Context())
 			require(t, err)
+			if count == 3 && after.VMs[1].Owner != "b" {
+				t.Errorf("b's guest is on %s", after.VMs[1].Owner)
+			}
 			if !after.Protected || after.VMs[0].Owner != "a" || after.Cluster.ReprotectAfterSeconds != before.ReprotectAfterSeconds {
 				t.Errorf("the site is not as before: %s; the guest is on %s; %+v", after.Summary, after.VMs[0].Owner, after.Cluster)
 			}

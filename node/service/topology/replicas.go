@@ -55,6 +55,8 @@ func (t *grown) whyReplicaLeaves(g *guest.Guest) string {
 	switch {
 	case t.Peers.Monitor.DrainsReplicas(partner):
 		return "node " + partner + " is drained of its replicas"
+	case t.Guests.PlacementHold() != "" && t.Peers.Info(partner).Maintenance: // an upgrade reboots it
+		return ""
 	case t.Peers.Monitor.MemberState(partner) == model.MemberDown && t.Peers.Silence(partner) == 0 && needsSeed(now):
 		// Without a seed, the move would give up a replica that needs only a short resync after a reboot.
 		return "node " + partner + " shuts down"
@@ -93,6 +95,8 @@ func (s *Service) WhyReplicaStays(ctx context.Context, g *guest.Guest) string {
 		return "its owner " + owner + " does not answer"
 	case p != nil && p.Owner != s.Node && p.Partner != s.Node: // the new replica is being completed
 		return ""
+	case s.Guests.PlacementHold() != "" && s.Self.Record().Down && s.Self.InMaintenance():
+		return s.Guests.PlacementHold()
 	case !keepsPlacement(s.Peers.Info(owner)):
 		return "its owner " + owner + " runs an older vmctl"
 	case now.Record().OwnProtection().ReplicaOn == s.Node:

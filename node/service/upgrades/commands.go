@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/operation"
@@ -114,11 +115,12 @@ func (s *Service) start(ctx context.Context, options api.UpgradeOptions) error {
 	if err = cmp.Or(err, requireAll(hosts)); err != nil {
 		return err
 	}
-	if o.System {
-		status, err := s.agent.Status(ctx)
-		if err = cmp.Or(err, checkMayReboot(o, hosts, status)); err != nil {
-			return err
-		}
+	status, err := s.agent.Status(ctx)
+	if err = cmp.Or(err, checkCanBeProtected(status)); err == nil && o.System {
+		err = checkMayReboot(o, hosts, status)
+	}
+	if err != nil {
+		return err
 	}
 	plan := upgrade.Plan{
 		ID: operation.NewJobID(), Name: o.Name, User: operation.JobOf(ctx).User, Started: time.Now(), Package: o.Package, System: o.System, Window: o.Window,
@@ -140,6 +142,16 @@ func (s *Service) start(ctx context.Context, options api.UpgradeOptions) error {
 		return errActive()
 	}
 	return s.publish(ctx, plan, "started")
+}
+
+// checkCanBeProtected refuses a plan that would wait for PROTECTED in vain.
+func checkCanBeProtected(status api.Status) error {
+	c := status.Cluster
+	if len(status.Risks) == 0 || c != nil && (c.Mode == string(ha.ModeWitness) || c.Mode == string(ha.ModeFence)) {
+		return nil
+	}
+	return api.Errorf(api.Conflict, "the site cannot be PROTECTED without a witness, fencing or a third host: %s", status.Summary).
+		WithHint("Add one of them, or upgrade this site by hand; see docs/guides/upgrade.md.")
 }
 
 func checkMayReboot(o api.UpgradeOptions, hosts []api.HostUpgrade, status api.Status) error {

@@ -105,3 +105,15 @@ func TestSystemUpgradeIsRefusedAtItsStart(t *testing.T) {
 		t.Error("a guest with --degraded hold is accepted")
 	}
 }
+
+func TestSiteThatIsNeverProtectedIsRefused(t *testing.T) {
+	for mode, isRefused := range map[string]bool{"none": true, "bias": true, "witness": false, "fence": false} {
+		status := api.Status{Cluster: &api.Cluster{Mode: mode}}
+		if err := checkCanBeProtected(status); err != nil {
+			t.Errorf("%s, without protected guests: %v", mode, err)
+		}
+		if status.Risks = make([]api.FailoverPrediction, 1); (checkCanBeProtected(status) != nil) != isRefused {
+			t.Errorf("%s: %v", mode, checkCanBeProtected(status))
+		}
+	}
+}
