@@ -37,7 +37,7 @@ var layers = []string{
 	"node/state",
 	"node/audit node/backupconfig node/cluster node/fence node/hostnet node/systemd",
 	"node/vote node/registry",
-	"node/events node/lease node/admission node/clock node/doctor node/drives node/pool node/metrics node/support node/web",
+	"node/events node/lease node/admission node/clock node/doctor node/drives node/pool node/metrics node/support node/unlock node/web",
 	"node/api node/records node/task node/transport",
 	"migrate node/model node/operation node/throttle node/upgrade",
 	"node/replication/checkpoint",

@@ -33,7 +33,10 @@ func checkEncryption(c *cli.Context) []doctor.Finding {
 		})
 	}
 	places.RuntimeDir = filepath.Dir(c.String("socket"))
-	places.SetPools(status.Node.Pools)
+	places.Problems = map[string]string{}
+	for _, p := range status.Node.Pools {
+		places.Pools[p.Name], places.Problems[p.Name] = p.Location, p.Problem
+	}
 	places.Disks = status.Node.DisksOutsidePools
 	return doctor.CheckEncryption(c.Context, places)
 }

@@ -14,7 +14,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"vmctl/node/api"
 	"vmctl/store/mounts"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
@@ -33,14 +32,6 @@ type SecretPlaces struct {
 	Disks      []string          // paths; those in a pool are ignored
 	RuntimeDir string
 	ConfigFile string // if it may hold credentials
-}
-
-// SetPools replaces the pools with those of a running agent.
-func (p *SecretPlaces) SetPools(pools []api.Pool) {
-	p.Pools, p.Problems = map[string]string{}, map[string]string{}
-	for _, pool := range pools {
-		p.Pools[pool.Name], p.Problems[pool.Name] = pool.Location, pool.Problem
-	}
 }
 
 // cover says what keeps a thief of the drives from reading a place.

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"testing"
 	"testing/fstest"
-
-	"vmctl/node/api"
 )
 
 func TestCoverOfStackedDevices(t *testing.T) {
@@ -50,8 +48,7 @@ func TestSecretPlacesIncludeSwapAndDisksOutsidePools(t *testing.T) {
 }
 
 func TestUnavailablePoolIsNotJudged(t *testing.T) {
-	var places SecretPlaces
-	places.SetPools([]api.Pool{{Name: "big", Location: "dir:/dev/shm", Problem: "it is not mounted"}})
+	places := SecretPlaces{Pools: map[string]string{"big": "dir:/dev/shm"}, Problems: map[string]string{"big": "it is not mounted"}}
 	if f := CheckEncryption(t.Context(), places)[0]; f.Found != "not tested for pool big at /dev/shm: it is not mounted" {
 		t.Errorf("got %+v", f)
 	}

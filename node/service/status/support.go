@@ -50,8 +50,10 @@ const (
 
 // ExamineHost implements api.SupportReporter.
 func (s *Support) ExamineHost(ctx context.Context) (findings []api.Finding) {
-	places := doctor.SecretPlaces{Disks: s.storage.DisksOutsidePools()}
-	places.SetPools(s.storage.LocalPools())
+	places := doctor.SecretPlaces{Pools: s.storage.PoolLocations(), Problems: map[string]string{}, Disks: s.storage.DisksOutsidePools()}
+	for _, p := range s.storage.LocalPools() {
+		places.Problems[p.Name] = p.Problem
+	}
 	if settings, err := s.config.WithoutSecrets(); err == nil {
 		places.RuntimeDir, _ = settings["runtime-dir"].(string)
 	}
