@@ -9,6 +9,7 @@ import (
 	"vmctl/node/admission"
 	"vmctl/node/api"
 	"vmctl/node/events/eventstest"
+	"vmctl/node/records"
 	"vmctl/node/service/servicetest"
 	"vmctl/vm/specs"
 )
@@ -59,5 +60,21 @@ func TestBalancingNamesTheSilentPeer(t *testing.T) {
 	b, pair := &Balancer{Base: base}, api.Status{Cluster: &api.Cluster{Members: make([]api.Member, 2)}}
 	if reason := b.blockedReason(pair); reason != "node b does not answer" {
 		t.Errorf("the reason is %q", reason)
+	}
+}
+
+func TestUpgradeHoldsBalancing(t *testing.T) {
+	db := eventstest.OpenDB(t, filepath.Join(t.TempDir(), "db"))
+	defer db.Close()
+	base, _ := servicetest.PairBase(t, eventstest.NewFixture(t, db))
+	b := &Balancer{Base: base, db: db}
+	if err := sharedSettings[bool](b, records.KindBalance).Set("auto", new(true)); err != nil {
+		t.Fatal(err)
+	}
+	if b.Guests.HoldPlacement("the hosts' systems are being upgraded"); b.mayMigrate() {
+		t.Error("a guest may move to a host with another QEMU")
+	}
+	if b.Guests.HoldPlacement(""); !b.mayMigrate() {
+		t.Error("balancing does not resume after the upgrade")
 	}
 }
