@@ -396,6 +396,41 @@ func TestStartUsesTheRenewedLease(t *testing.T) {
 	mustState(t, mustStart(t, realPlatform(t), r), StateRunning)
 }
 
+// On an overloaded host, a guard can take longer to start than a lease lasts.
+func TestStartSurvivesALateGuard(t *testing.T) {
+	for _, c := range []struct {
+		name               string
+		isRenewed          bool
+		lateGuards, guards int
+	}{{"once", true, 1, 2}, {"always", true, 100, 3}, {"without a new lease", false, 1, 1}} {
+		t.Run(c.name, func(t *testing.T) {
+			p, r := realPlatform(t), testRequest(t, nil)
+			launch, deadline, guards := p.LaunchGuard, boottime.NowNS()+int64(time.Hour), 0
+			r.CurrentDeadline = func() int64 { return deadline }
+			p.LaunchGuard = func(ctx context.Context, l guard.LaunchConfig) (Guard, error) {
+				if l.DeadlineNS != deadline {
+					t.Errorf("the guard has the deadline %d instead of %d", l.DeadlineNS, deadline)
+				}
+				if guards++; guards <= c.lateGuards {
+					l.DeadlineNS = boottime.NowNS()
+				}
+				if c.isRenewed {
+					deadline++
+				}
+				return launch(ctx, l)
+			}
+			if c.guards > c.lateGuards {
+				mustState(t, mustStart(t, p, r), StateRunning)
+			} else if _, err := Start(t.Context(), p, r); err == nil || !strings.Contains(err.Error(), "the lease ended before QEMU was started") {
+				t.Errorf("got %v", err)
+			}
+			if guards != c.guards {
+				t.Errorf("%d guards were launched, want %d", guards, c.guards)
+			}
+		})
+	}
+}
+
 // TestDisconnectedLinkState checks that a standby's tap is already active on its bridge while QEMU
 // waits. With post-copy the link must be down instead, because QEMU loads the devices before the
 // switchover and would announce the guest too early.

@@ -22,6 +22,9 @@ import (
 // monitorStartTimeout is how long a new QEMU may take to answer on its monitor.
 const monitorStartTimeout = 30 * time.Second
 
+// maxGuardLaunches limits the attempts of one start to launch a guard before its deadline.
+const maxGuardLaunches = 3
+
 // StartRequest holds the parameters of Start.
 type StartRequest struct {
 	Spec    specs.Spec // must be complete and valid
@@ -119,10 +122,7 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	if launch.Jail, err = jailFor(p, request); err != nil {
 		return nil, err
 	}
-	if request.CurrentDeadline != nil {
-		launch.DeadlineNS = cmp.Or(request.CurrentDeadline(), launch.DeadlineNS)
-	}
-	guardConn, err := p.LaunchGuard(ctx, launch)
+	guardConn, err := p.launchUnderLease(ctx, launch, request.CurrentDeadline)
 	if err != nil {
 		return nil, launchError(err)
 	}
@@ -163,6 +163,21 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 		return nil, fmt.Errorf("%w: %w", errLaunch, err)
 	}
 	return m, nil
+}
+
+// launchUnderLease launches a guard with the lease's current deadline. On an overloaded host, the guard may start after that
+// deadline although the lease has been renewed. It has then not started QEMU, so another guard can try.
+func (p Platform) launchUnderLease(ctx context.Context, launch guard.LaunchConfig, currentDeadline func() int64) (Guard, error) {
+	if currentDeadline == nil {
+		return p.LaunchGuard(ctx, launch)
+	}
+	for attempt := 1; ; attempt++ {
+		launch.DeadlineNS = cmp.Or(currentDeadline(), launch.DeadlineNS)
+		guardConn, err := p.LaunchGuard(ctx, launch)
+		if !errors.Is(err, guard.ErrPastDeadline) || attempt == maxGuardLaunches || currentDeadline() <= launch.DeadlineNS {
+			return guardConn, err
+		}
+	}
 }
 
 // ReconnectToRunningQEMU connects a Machine from NewMachine to its QEMU after an agent restart. The

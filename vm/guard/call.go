@@ -97,7 +97,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 
 // RenewLease extends the lease for epoch to deadline (CLOCK_BOOTTIME ns, or NoLeaseDeadline) and thaws the
 // guest if it is frozen. The deadline never moves earlier, unless it was NoLeaseDeadline. RenewLease fails
-// with errStaleEpoch, errUnknownEpoch, errPastDeadline or ErrGone, and with errUnclaimed for a
+// with errStaleEpoch, errUnknownEpoch, ErrPastDeadline or ErrGone, and with errUnclaimed for a
 // standby.
 func (c *Client) RenewLease(ctx context.Context, epoch uint64, deadlineBoottimeNS int64) error {
 	_, err := c.call(ctx, verbRenew, epoch, uint64(max(deadlineBoottimeNS, 0)))
@@ -107,7 +107,7 @@ func (c *Client) RenewLease(ctx context.Context, epoch uint64, deadlineBoottimeN
 // ActivateStandbyWithLease gives a standby QEMU, which was started with -incoming, its first lease.
 // From then on that QEMU is the running guest. epoch is the lease's generation number and must not
 // be lower than LaunchConfig.Epoch. The call succeeds only once. It fails with errNotStandby,
-// errStaleEpoch, errPastDeadline or ErrGone.
+// errStaleEpoch, ErrPastDeadline or ErrGone.
 func (c *Client) ActivateStandbyWithLease(ctx context.Context, epoch uint64, deadlineBoottimeNS int64) error {
 	_, err := c.call(ctx, verbClaim, epoch, uint64(max(deadlineBoottimeNS, 0)))
 	return err

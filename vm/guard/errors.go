@@ -13,8 +13,8 @@ var (
 	// errUnknownEpoch means that the request is for a newer lease than the guest's: its epoch is
 	// higher.
 	errUnknownEpoch = errors.New("unknown epoch")
-	// errPastDeadline means that the requested deadline has already passed.
-	errPastDeadline = errors.New("deadline has passed")
+	// ErrPastDeadline means that the requested deadline has already passed.
+	ErrPastDeadline = errors.New("deadline has passed")
 	// ErrGone means that the guard or its QEMU has exited or is being terminated.
 	ErrGone = errors.New("guest process is gone")
 	// errPauseBusy means that an earlier checkpoint pause has not ended, or that the guard is still
@@ -53,7 +53,7 @@ var errorCodes = []struct {
 }{
 	{"stale-epoch", errStaleEpoch},
 	{"unknown-epoch", errUnknownEpoch},
-	{"past-deadline", errPastDeadline},
+	{"past-deadline", ErrPastDeadline},
 	{"gone", ErrGone},
 	{"pause-busy", errPauseBusy},
 	{"pause-used", errPauseUsed},

@@ -61,8 +61,8 @@ func TestRenewRefusals(t *testing.T) {
 	}{
 		{"stale", 6, NoLeaseDeadline, errStaleEpoch},
 		{"unknown", 8, NoLeaseDeadline, errUnknownEpoch},
-		{"past", 7, boottime.NowNS(), errPastDeadline},
-		{"negative", 7, -5, errPastDeadline},
+		{"past", 7, boottime.NowNS(), ErrPastDeadline},
+		{"negative", 7, -5, ErrPastDeadline},
 	} {
 		if err := b.client.RenewLease(ctx, c.epoch, c.at); !errors.Is(err, c.want) {
 			t.Errorf("%s: %v, want %v", c.name, err, c.want)

@@ -197,7 +197,7 @@ func (b *fixture) expireIn(d time.Duration) (deadline int64) {
 		if err == nil {
 			return deadline
 		}
-		if !errors.Is(err, errPastDeadline) || boottime.NowNS() < deadline {
+		if !errors.Is(err, ErrPastDeadline) || boottime.NowNS() < deadline {
 			b.Fatal(err)
 		}
 	}

@@ -26,7 +26,7 @@ func (l *lease) renew(now int64, epoch uint64, deadline int64) error {
 	case epoch > l.epoch:
 		return errUnknownEpoch
 	case deadline <= now:
-		return errPastDeadline
+		return ErrPastDeadline
 	}
 	if deadline > l.deadline || l.deadline == NoLeaseDeadline {
 		l.deadline = deadline
@@ -43,7 +43,7 @@ func (l *lease) claim(now int64, epoch uint64, deadline int64) error {
 	case epoch < l.epoch:
 		return errStaleEpoch
 	case deadline <= now:
-		return errPastDeadline
+		return ErrPastDeadline
 	}
 	*l = lease{epoch: epoch, deadline: deadline}
 	return nil

@@ -82,7 +82,7 @@ func startGuest(ctx context.Context, l *LaunchConfig, p *server, log *slog.Logge
 		return nil, err
 	}
 	if g.lease.isExpired(boottime.NowNS()) {
-		return nil, fmt.Errorf("start QEMU of %s: %w", l.Guest.Name, errPastDeadline)
+		return nil, fmt.Errorf("start QEMU of %s: %w", l.Guest.Name, ErrPastDeadline)
 	}
 	sentinel, err := l.Sentinel.listen()
 	if err != nil {
@@ -156,7 +156,7 @@ func newExitRecord(l *LaunchConfig) ExitRecord {
 func startFailureRecord(l *LaunchConfig, err error) *ExitRecord {
 	r := newExitRecord(l)
 	r.Code, r.Reason, r.Message = -1, ReasonStartFailed, err.Error()
-	if errors.Is(err, errPastDeadline) {
+	if errors.Is(err, ErrPastDeadline) {
 		r.Reason = ReasonExpiredBeforeStart
 	}
 	return &r

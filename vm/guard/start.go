@@ -29,7 +29,7 @@ type Launcher interface {
 
 // Start writes the configuration, launches a guard and waits until the guard responds. exe is the
 // vmctl binary. If QEMU cannot start or exits immediately, the error includes QEMU's last output.
-// Start fails with errPastDeadline if the lease expired first, and with ErrRunning if the guest
+// Start fails with ErrPastDeadline if the lease expired first, and with ErrRunning if the guest
 // already has a guard; use Attach in that case.
 func Start(ctx context.Context, exe string, config LaunchConfig, launcher Launcher) (*Client, error) {
 	if config.ID == "" {
@@ -56,6 +56,12 @@ func Start(ctx context.Context, exe string, config LaunchConfig, launcher Launch
 		return fail(err)
 	}
 	c, err := waitForGuard(ctx, config, gone, logOffset)
+	if errors.Is(err, ErrPastDeadline) && gone != nil {
+		select { // the caller may launch the next guard at once, which needs this one's socket
+		case <-gone:
+		case <-ctx.Done():
+		}
+	}
 	if err != nil {
 		if ctx.Err() != nil {
 			abortStart(ctx, config)
@@ -182,7 +188,7 @@ func launchExitRecord(l LaunchConfig) (*ExitRecord, bool) {
 func startError(r *ExitRecord) error {
 	switch r.Reason {
 	case ReasonExpiredBeforeStart:
-		return fmt.Errorf("%w: the lease ended before QEMU was started; get a new one and start again", errPastDeadline)
+		return fmt.Errorf("%w: the lease ended before QEMU was started; get a new one and start again", ErrPastDeadline)
 	case ReasonStartFailed:
 		return errors.New(r.Message)
 	}

@@ -26,7 +26,7 @@ func TestStartFailures(t *testing.T) {
 		wantText string
 		reason   ExitReason
 	}{
-		{"expired", func(l *LaunchConfig) { l.DeadlineNS = boottime.NowNS() - 1 }, errPastDeadline, "get a new one and start again", ReasonExpiredBeforeStart},
+		{"expired", func(l *LaunchConfig) { l.DeadlineNS = boottime.NowNS() - 1 }, ErrPastDeadline, "get a new one and start again", ReasonExpiredBeforeStart},
 		{"no program", func(l *LaunchConfig) { l.Argv = []string{"qemu-system-none"} }, nil, "qemu-system-none", ReasonStartFailed},
 		{"QEMU fails", func(l *LaunchConfig) { l.Env = append(l.Env, "FAKE_EXIT=1") }, ErrGone, "cannot open disk", ReasonExited},
 		{"no log", func(l *LaunchConfig) { l.LogPath = "/nonexistent/log" }, nil, "/nonexistent/log", ""},
@@ -138,7 +138,7 @@ func TestStandbyIsClaimedOnce(t *testing.T) {
 		deadline := deadlineIn(200 * time.Millisecond)
 		if err := b.client.ActivateStandbyWithLease(ctx, 9, deadline); err == nil {
 			break
-		} else if !errors.Is(err, errPastDeadline) || boottime.NowNS() < deadline {
+		} else if !errors.Is(err, ErrPastDeadline) || boottime.NowNS() < deadline {
 			t.Fatal(err)
 		}
 	}

@@ -21,8 +21,8 @@ func TestLease(t *testing.T) {
 		{"after expiry", 900, 7, 1001, nil, 1001},
 		{"from Forever to a lease", NoLeaseDeadline, 7, 1200, nil, 1200},
 		{"from a lease to Forever", 1500, 7, NoLeaseDeadline, nil, NoLeaseDeadline},
-		{"at now", 1500, 7, now, errPastDeadline, 1500},
-		{"past, from Forever", NoLeaseDeadline, 7, 999, errPastDeadline, NoLeaseDeadline},
+		{"at now", 1500, 7, now, ErrPastDeadline, 1500},
+		{"past, from Forever", NoLeaseDeadline, 7, 999, ErrPastDeadline, NoLeaseDeadline},
 		{"stale", 1500, 6, 2000, errStaleEpoch, 1500},
 		{"unknown", 1500, 8, 2000, errUnknownEpoch, 1500},
 		{"stale and past", 1500, 6, 1, errStaleEpoch, 1500},
@@ -51,7 +51,7 @@ func TestClaim(t *testing.T) {
 		want     error
 	}{
 		{true, 8, 2000, nil}, {true, 7, 2000, nil},
-		{true, 6, 2000, errStaleEpoch}, {true, 8, 1000, errPastDeadline}, {false, 8, 2000, errNotStandby},
+		{true, 6, 2000, errStaleEpoch}, {true, 8, 1000, ErrPastDeadline}, {false, 8, 2000, errNotStandby},
 	} {
 		l := lease{epoch: 7, deadline: NoLeaseDeadline, standby: c.standby}
 		err := l.claim(1000, c.epoch, c.deadline)
