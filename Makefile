@@ -223,9 +223,9 @@ test-kvm-%: guest
 .PHONY: test-storage test-storage-bookworm test-storage-trixie
 test-storage: test-storage-bookworm test-storage-trixie
 test-storage-bookworm: guest
-	$(GOTEST) -tags long ./node/e2e/kvm -kvm.storage -kvm.slow 2
+	$(GOTEST) -tags long ./node/e2e/kvm -kvm.storage
 test-storage-trixie: guest
-	$(GOTEST) -tags long ./node/e2e/kvm -kvm.storage -kvm.slow 2 -kvm.suite=trixie -kvm.steps 'by the owner'
+	$(GOTEST) -tags long ./node/e2e/kvm -kvm.storage -kvm.suite=trixie -kvm.steps 'by the owner'
 
 # A USB gadget, a serial port and a PCI card behind an IOMMU, in an emulated host with Debian's generic kernel.
 .PHONY: test-devices
