@@ -33,6 +33,8 @@ type Record struct {
 	Pause    time.Duration `json:"pause,omitempty"`
 	QEMU     string        `json:"qemu"` // QEMU's version
 	Disks    []Disk        `json:"disks,omitempty"`
+	// RecoveryPoint is set, together with Passing, in a snapshot for another site.
+	RecoveryPoint bool `json:"recovery_point,omitempty"`
 	// Files holds a fingerprint of each disk's file if the guest was stopped. A disk is unchanged
 	// as long as its fingerprint is the same. An empty string means unknown.
 	Files []string `json:"files,omitempty"`

@@ -122,6 +122,11 @@ func (w *SnapshotWriter) AddRandomAccessStream(ctx context.Context, name string,
 }
 
 func (w *SnapshotWriter) write(ctx context.Context, p SnapshotPart, content SparseSource, changed sparse.Ranges, kind int) error {
+	return w.addPart(p, func() (Hash, error) { return w.writeBlocks(ctx, p, content, changed, kind) })
+}
+
+// addPart adds a part whose blocks writeBlocks stores.
+func (w *SnapshotWriter) addPart(p SnapshotPart, writeBlocks func() (root Hash, _ error)) error {
 	if !isValidPartName(p.Name) || p.Size < 0 || p.Size > maxStreamSize {
 		return fmt.Errorf("invalid snapshot part %q of %d bytes", p.Name, p.Size)
 	}
@@ -133,7 +138,7 @@ func (w *SnapshotWriter) write(ctx context.Context, p SnapshotPart, content Spar
 	partIndex := len(w.parts)
 	w.parts = append(w.parts, p)
 	w.mu.Unlock()
-	root, err := w.writeBlocks(ctx, p, content, changed, kind)
+	root, err := writeBlocks()
 	if err != nil {
 		return fmt.Errorf("write %q of a snapshot: %w", p.Name, err)
 	}
