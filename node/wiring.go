@@ -30,6 +30,7 @@ import (
 	"vmctl/node/service/capacity"
 	"vmctl/node/service/devices"
 	"vmctl/node/service/disks"
+	"vmctl/node/service/dr"
 	"vmctl/node/service/guests"
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/membership"
@@ -79,7 +80,7 @@ func (n *Node) wire(ctx context.Context) (err error) {
 	}
 	for _, step := range []func(context.Context, *parts) error{
 		n.wireEvents, n.wireCluster, n.wirePlatform, n.wireGuests, n.wireNetworks, n.wireHost,
-		n.wireMembership, n.wireCommands, n.wireBackups, n.wireMonitoring, n.wireUpgrades,
+		n.wireMembership, n.wireCommands, n.wireBackups, n.wireOtherSites, n.wireMonitoring, n.wireUpgrades,
 	} {
 		if err := step(ctx, &p); err != nil {
 			return err
@@ -114,20 +115,24 @@ type parts struct {
 	catalog       *backup.Catalog
 	repos         *backup.Repositories
 
-	capacity *capacity.Service
-	storage  *storage.Service
-	images   *storage.ImageCache
-	uplinks  *uplinks.Advisor
-	self     *status.Host
-	reporter *membership.Reporter
-	topology *topology.Service
-	viewer   *status.Viewer
-	status   *status.Service
-	creator  *guests.Creator
-	editor   *guests.Editor
-	power    *guests.Power
-	remover  *guests.Remover
-	targets  *backup.Targets
+	capacity  *capacity.Service
+	storage   *storage.Service
+	images    *storage.ImageCache
+	uplinks   *uplinks.Advisor
+	self      *status.Host
+	reporter  *membership.Reporter
+	topology  *topology.Service
+	viewer    *status.Viewer
+	status    *status.Service
+	creator   *guests.Creator
+	editor    *guests.Editor
+	power     *guests.Power
+	remover   *guests.Remover
+	targets   *backup.Targets
+	console   *web.Server
+	disks     *disks.Editor
+	snapshots *snapshots.Service
+	cloner    *snapshots.Cloner
 }
 
 // run makes each function run in a goroutine of its own, from the agent's start to its end.
@@ -252,6 +257,7 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 	p.uplinks = uplinks.New(n.base, p.uplinkMonitor)
 	n.trail = &audit.Trail{Journal: n.base.Journal, LookupGuestSpec: n.base.Guests.LookupSpec}
 	console := n.newWebConsole()
+	p.console = console
 	console.BackupLocations, console.Cluster = p.catalog.Locations, consoleCluster{n.config.Name, n.base.Peers}
 	p.self = status.NewHost(n.base, n.config.Version, n.listener, console, n.notifier, p.watchdog, n.hardware, p.storage, p.uplinks)
 
@@ -323,6 +329,7 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	p.creator = guests.NewCreator(n.base, n.db, n.hardware, p.capacity, n.devices, p.storage, p.topology, p.viewer, p.remover)
 	p.editor = guests.NewEditor(n.base, n.hardware, p.capacity, n.devices, p.topology, p.viewer)
 	diskEditor := disks.NewEditor(n.base, p.pools, n.hardware, p.capacity, p.storage, p.editor, p.viewer)
+	p.disks = diskEditor
 	diskMover := disks.NewMover(n.base, p.pools, n.hardware, p.capacity, p.storage, p.topology)
 	p.migrator = migration.NewMigrator(n.base, n.core, n.hardware, p.capacity, p.storage, p.uplinks, p.topology, p.power)
 	n.drainer = migration.NewDrainer(n.base, p.capacity, p.uplinks, p.topology, p.migrator, n.config.ShutdownTimeout, n.config.Host)
@@ -350,6 +357,7 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 	snaps := snapshots.New(p.stores, p.remover, p.host.qemuVersion)
 	n.restorer = snapshots.NewRestorer(snaps, p.pools, n.hardware, p.capacity, p.storage, p.power)
 	cloner := snapshots.NewCloner(snaps, p.capacity, p.topology, p.creator, p.power, p.remover, p.migrator, disk.QEMUImg{Path: p.host.QEMUImg})
+	p.snapshots, p.cloner = snaps, cloner
 	b.Snapshotter, b.Cloner = snapshotAPI{snaps, n.restorer, cloner}, cloner
 	n.handlers[snapshots.ConnPurpose] = p.stores.ServeStore
 
@@ -369,6 +377,22 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 	instant.AddRecoverer(p.recoverers)
 	p.targets.AddRekeyRecoverer(p.recoverers)
 	n.run(p.stores.Run, runner.Run, tester.Run)
+	return nil
+}
+
+// wireOtherSites builds disaster recovery, and what attaches a disk from any kind of store.
+func (n *Node) wireOtherSites(ctx context.Context, p *parts) error {
+	sites := dr.New(ctx, n.base, n.db, dr.Deps{
+		Pools: p.pools, Hardware: n.hardware, Capacity: p.capacity, Topology: p.topology, Power: p.power, Snapshots: p.snapshots, Cloner: p.cloner,
+		Agent: api.NewClient(n.APISocketPath()), ForeignBackups: p.targets.NewestForeign,
+	})
+	attacher := disks.NewAttacher(p.disks, p.snapshots, p.targets, sites)
+	n.backend.DR, n.backend.Attacher = sites, attacher
+	p.viewer.DR, p.repos.OpenOther, p.console.SourceOfToken = sites, sites.OpenStore, sites.SourceOfToken
+	n.base.Guests.SetStartGate(sites)
+	sites.AddRecoverers(p.recoverers)
+	n.advertisers = append(n.advertisers, sites)
+	n.run(sites.Run, attacher.Run)
 	return nil
 }
 

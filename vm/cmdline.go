@@ -58,6 +58,7 @@ const (
 	slotSeed          = 0x1c
 	slotBalloon       = 0x1d
 	slotHostUSB       = 0x1e
+	slotAttachment    = 0x1c // behind the hotplug bridge, attached disks use the slots from here to 0x1f
 )
 
 // Cmdline returns the QEMU command line of a guest, starting with the program. It is a pure
@@ -103,6 +104,9 @@ func Cmdline(s specs.Spec, l Layout, h Host, options StartOptions) []string {
 	for i, d := range s.Disks {
 		line = append(line, diskArguments(s.DiskSlotNumber(i), d, l.DiskFile(d, options.UseReplicaDisks), l)...)
 		line = append(line, diskDeviceArguments(s, i, l)...)
+	}
+	for _, a := range s.Attachments {
+		line = append(line, attachmentArguments(s, a, l)...)
 	}
 	line = append(line, boardArguments(s, options)...)
 	line = append(line, seedArguments(s, l)...)

@@ -77,6 +77,22 @@ func diskDeviceArguments(s specs.Spec, i int, l Layout) []string {
 	return []string{"-device", fmt.Sprintf("%s,drive=%s,num-queues=%d,%s,%s%s", device, top, max(s.Queues, 1), rest, errorPolicy(s, d), diskOptions(s))}
 }
 
+func attachmentID(a specs.Attachment) string { return fmt.Sprint("stored", a.Slot) }
+
+// attachmentArguments returns the QEMU arguments of an attached disk. QEMU waits a moment for an agent that is starting.
+func attachmentArguments(s specs.Spec, a specs.Attachment, l Layout) []string {
+	backend := "driver=nbd,server.type=unix,server.path=" + escapeOption(l.AttachmentSocket(a.Slot)) + ",reconnect-delay=10,open-timeout=10"
+	if a.Snapshot == "" { // in a dry run
+		backend = "driver=null-co"
+	}
+	id := attachmentID(a)
+	device := pciDevice(specs.DriverVirtioBlk, id, slotAttachment+a.Slot-1, true)
+	return []string{
+		"-blockdev", fmt.Sprintf("%s,node-name=%s-node,read-only=on", backend, id),
+		"-device", fmt.Sprintf("%s,drive=%s-node,num-queues=1,serial=%s,rerror=report%s", device, id, escapeOption(a.Name), queueOptions(s)),
+	}
+}
+
 // bootIndex returns a device's bootindex. Devices named in Spec.Boot come first; the others keep
 // the default order of disks, then CD-ROMs. An installer therefore boots only while the disk is
 // empty.

@@ -52,7 +52,7 @@ func WhyChangeNeedsRestart(oldSpec, newSpec specs.Spec) string {
 		newSpec.Boot = oldSpec.Boot
 	}
 	newSpec.CPUs, newSpec.Memory, newSpec.Disks, newSpec.NICs = oldSpec.CPUs, oldSpec.Memory, oldSpec.Disks, oldSpec.NICs
-	if !slices.Equal(Cmdline(oldSpec, Layout{}, Host{}, StartOptions{}), Cmdline(newSpec, Layout{}, Host{}, StartOptions{})) {
+	if newSpec.Attachments = oldSpec.Attachments; !slices.Equal(Cmdline(oldSpec, Layout{}, Host{}, StartOptions{}), Cmdline(newSpec, Layout{}, Host{}, StartOptions{})) {
 		return "this part of its hardware can change only " + whileStopped
 	}
 	return ""
@@ -321,6 +321,9 @@ func hotplugDevices(s specs.Spec, l Layout, o StartOptions) (list []hotplugDevic
 			name: "NIC " + n.MAC, removable: n.Removable, nic: n, tap: s.TapName(i), queues: s.NICQueues(i),
 		}
 	}
+	for _, a := range s.Attachments {
+		known[attachmentID(a)] = hotplugDevice{name: "disk " + a.Name, removable: true}
+	}
 	for i := range s.CPUs {
 		known[fmt.Sprint("cpu", i)] = hotplugDevice{name: fmt.Sprint("CPU ", i), removable: true}
 	}
@@ -357,9 +360,13 @@ func parseQEMUOptions(options, impliedKey string) qmpObject {
 		case option == "cache.direct=on":
 			args["cache"] = qmpObject{"direct": true}
 		case strings.HasPrefix(key, "cache."): // skip the other cache options, whose values are QEMU's defaults
-		case key == "vhost" || key == "mq" || key == "disable-modern" || key == "queue_reset" || strings.Contains(key, "_uso"):
+		case key == "server.type":
+			args["server"] = qmpObject{"type": value}
+		case key == "server.path":
+			args["server"].(qmpObject)["path"] = value
+		case key == "read-only" || key == "vhost" || key == "mq" || key == "disable-modern" || key == "queue_reset" || strings.Contains(key, "_uso"):
 			args[key] = value == "on"
-		case key == "num-queues" || key == "queues" || key == "vectors" || strings.HasSuffix(key, "-id"):
+		case key == "num-queues" || key == "queues" || key == "vectors" || key == "reconnect-delay" || key == "open-timeout" || strings.HasSuffix(key, "-id"):
 			args[key] = json.Number(value)
 		default:
 			args[key] = value

@@ -101,6 +101,11 @@ func (l Layout) TPMStateDir() TPMDir { return TPMDir(filepath.Join(l.State, "tpm
 // from a backup, while the guest already runs (instant restore).
 func (l Layout) InstantRestoreNBDSocket() string { return filepath.Join(l.Runtime, "base.sock") }
 
+// AttachmentSocket returns the path of the NBD socket that serves an attached disk.
+func (l Layout) AttachmentSocket(slot int) string {
+	return filepath.Join(l.Runtime, fmt.Sprintf("att%d.sock", slot))
+}
+
 func (l Layout) offlineStreamQMPSocket() string { return filepath.Join(l.Runtime, "fill.sock") }
 
 // OutputBufferSockets returns the paths of a NIC's output buffering sockets. QEMU writes outgoing

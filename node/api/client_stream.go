@@ -41,15 +41,18 @@ func openConsole(ctx context.Context, c *Client, name, endpoint string) (io.Read
 	if err != nil {
 		return nil, err
 	}
-	header := http.Header{"Connection": {"Upgrade"}, "Upgrade": {consoleProtocol}}
-	response, err := c.open(ctx, http.MethodPost, path, nil, header)
+	return c.openUpgraded(ctx, http.MethodPost, path, consoleProtocol)
+}
+
+func (c *Client) openUpgraded(ctx context.Context, method, path, protocol string) (io.ReadWriteCloser, error) {
+	response, err := c.open(ctx, method, path, nil, http.Header{"Connection": {"Upgrade"}, "Upgrade": {protocol}})
 	if err != nil {
 		return nil, err
 	}
 	conn, ok := response.Body.(io.ReadWriteCloser)
 	if !ok {
 		response.Body.Close()
-		return nil, Errorf(Failed, "the agent did not open a console")
+		return nil, Errorf(Failed, "the agent did not switch to the protocol %s", protocol)
 	}
 	return conn, nil
 }

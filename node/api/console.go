@@ -22,10 +22,13 @@ const (
 	Administer AccountRole = "administer"
 )
 
+// Replicate is the role of another site that replicates its guests here. It includes no other role, and no other includes it.
+const Replicate AccountRole = "replicate"
+
 // May reports whether r includes the permissions of the given role.
 func (r AccountRole) May(requiredRole AccountRole) bool {
 	roles := []AccountRole{Look, Operate, Administer}
-	return slices.Contains(roles, requiredRole) && slices.Index(roles, r) >= slices.Index(roles, requiredRole)
+	return r == Replicate && requiredRole == Replicate || slices.Contains(roles, requiredRole) && slices.Index(roles, r) >= slices.Index(roles, requiredRole)
 }
 
 // ConsoleOptions configures how a node serves the web console and the remote API. Empty fields keep

@@ -50,9 +50,10 @@ type endpoint struct {
 	in, out reflect.Type // nil if there is no JSON body
 	format  responseFormat
 
-	forwarded bool                // the request is forwarded to the node that owns the guest
-	longLived bool                // the response is a long-lived stream, which has its own concurrency limit
-	available func(*Backend) bool // reports whether a Backend implements the route; nil means always
+	forwarded bool                                 // the request is forwarded to the node that owns the guest
+	longLived bool                                 // the response is a long-lived stream, which has its own concurrency limit
+	nodeFor   func(*Backend, *http.Request) string // the node to which the request is forwarded; may be nil
+	available func(*Backend) bool                  // reports whether a Backend implements the route; nil means always
 }
 
 // bodyType returns the reflect.Type of T. It returns nil for the placeholder type empty, which
@@ -139,6 +140,9 @@ func (e Route) handler(b *Backend) http.HandlerFunc {
 	}
 	if e.forwarded {
 		local = b.forwardToOwner(local)
+	}
+	if e.nodeFor != nil {
+		local = b.forwardToChosen(e.nodeFor, local)
 	}
 	local = b.takeOverFirst(e.Pattern, local)
 	return func(w http.ResponseWriter, r *http.Request) {

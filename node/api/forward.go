@@ -50,6 +50,23 @@ func (b *Backend) forwardToOwner(local http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
+// forwardToChosen is like forwardToOwner, for any node.
+func (b *Backend) forwardToChosen(choose func(*Backend, *http.Request) string, local http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		node := choose(b, r)
+		if r.Header.Get(forwardedHeader) != "" || node == "" || node == b.Node || b.Peers == nil {
+			local(w, r)
+			return
+		}
+		route := func() (http.RoundTripper, error) { return b.Peers.RouteToNode(node) }
+		if peer, err := route(); err != nil {
+			b.writeError(w, r, err)
+		} else {
+			b.forward(w, r, b.proxy(peer), "node "+node, route)
+		}
+	}
+}
+
 func (b *Backend) proxy(peer http.RoundTripper) *httputil.ReverseProxy {
 	return &httputil.ReverseProxy{
 		Transport:     peer,

@@ -177,6 +177,8 @@ func Routes() []Route {
 		{"GET /v1/node/selftest", Look, "show the report of this node's last self-test", "", returnsJSON((*Backend).showSelftest)},
 	}), optional(func(b *Backend) bool { return b.Rekeyer != nil }, []Route{
 		{"POST /v1/backup/places/{place}/rekey", Administer, "change the key of a backup target", "", exchangesJSON((*Backend).rekeyTarget)},
+	}), optional(func(b *Backend) bool { return b.DR != nil }, drRoutes()), optional(func(b *Backend) bool { return b.Attacher != nil }, []Route{
+		{"POST /v1/vms/{vm}/attachments", Administer, "attach a disk of a snapshot, backup or recovery point", "", onOwner(exchangesJSON((*Backend).attachDisk))},
 	}), optional(func(b *Backend) bool { return b.Driller != nil }, []Route{
 		{"POST /v1/ha/{vm}/drill", Administer, "rehearse a failover", "", onOwner(exchangesJSON((*Backend).drill))},
 	}), optional(func(b *Backend) bool { return b.Placer != nil }, []Route{

@@ -55,6 +55,8 @@ type Backend struct {
 	Snapshotter Snapshotter
 	Backups     BackupManager
 	Rekeyer     TargetRekeyer
+	DR          DisasterRecovery
+	Attacher    DiskAttacher
 	Exporter    Exporter
 	Measurer    UsageReporter
 	Historian   LoadHistoryReader

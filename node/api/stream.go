@@ -1,10 +1,12 @@
 package api
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"os"
 	"strings"
@@ -63,10 +65,7 @@ func (b *Backend) console(w http.ResponseWriter, r request) {
 		return
 	}
 	defer line.Close()
-	w.Header().Set("Connection", "Upgrade")
-	w.Header().Set("Upgrade", consoleProtocol)
-	w.WriteHeader(http.StatusSwitchingProtocols)
-	conn, buffered, err := http.NewResponseController(w).Hijack()
+	conn, buffered, err := upgrade(w, consoleProtocol)
 	if err != nil {
 		b.Log.Warn("console not opened", "error", err)
 		return
@@ -84,6 +83,14 @@ func (b *Backend) console(w http.ResponseWriter, r request) {
 	_, _ = io.Copy(line, buffered)
 	line.Close()
 	<-done
+}
+
+// upgrade switches a connection to another protocol.
+func upgrade(w http.ResponseWriter, protocol string) (net.Conn, *bufio.ReadWriter, error) {
+	w.Header().Set("Connection", "Upgrade")
+	w.Header().Set("Upgrade", protocol)
+	w.WriteHeader(http.StatusSwitchingProtocols)
+	return http.NewResponseController(w).Hijack()
 }
 
 // logs sends the serial log. With follow=true it also streams new output.

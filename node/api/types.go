@@ -66,6 +66,7 @@ type VM struct {
 
 	Kept   []DivergedDisks `json:"kept,omitempty"`   // copies of the disks that former owners set aside after failovers
 	Backup *GuestBackup    `json:"backup,omitempty"` // omitted if the guest was never backed up
+	DR     *DRGuest        `json:"dr,omitempty"`     // omitted unless the guest is replicated with another site
 
 	// Verified is the result of the last comparison of the replica with the disks of the node that
 	// now owns the guest.
@@ -517,6 +518,8 @@ type Status struct {
 	Node      Node     `json:"node"`
 	Cluster   *Cluster `json:"cluster"`
 	VMs       []VM     `json:"vms"`
+	// DR holds the guests that this site sends to other sites, and those that it receives.
+	DR []DRGuest `json:"dr,omitempty"`
 	// Risks holds, for each guest that would not, one failure that loses it. The most urgent comes first.
 	Risks []FailoverPrediction `json:"risks,omitempty"`
 }

@@ -22,6 +22,7 @@ const (
 	kindDevice   = "device"
 	kindTarget   = "backup-target"
 	kindSchedule = "backup-schedule"
+	kindDR       = "dr"
 )
 
 // Values of a document's state. Without one, the object must exist, and a guest is neither started nor stopped.
@@ -97,12 +98,13 @@ type scheduleDocument struct {
 
 // Desired is the content of a set of files.
 type Desired struct {
-	guests    []*guestDocument
-	defaults  map[string]*guestDocument // by name
-	pools     []*poolDocument
-	devices   []*deviceDocument
-	targets   []*Target
-	schedules []*scheduleDocument
+	guests       []*guestDocument
+	defaults     map[string]*guestDocument // by name
+	pools        []*poolDocument
+	devices      []*deviceDocument
+	targets      []*Target
+	schedules    []*scheduleDocument
+	replications []*drDocument
 
 	fileOf   map[[2]string]string // by kind and ID
 	problems problems
@@ -257,8 +259,12 @@ func (d *Desired) addDocument(file string, document parse.Document) error {
 		err = document.Decode(s, hints)
 		s.fields = givenFields(document)
 		h, s.id, d.schedules = &s.Header, s.Target+"/"+cmp.Or(s.VM, "*"), append(d.schedules, s)
+	case kindDR:
+		r := new(drDocument)
+		err = document.Decode(r, hints)
+		h, r.id, d.replications = &r.Header, r.VM, append(d.replications, r)
 	default:
-		return fmt.Errorf("kind %.40q: use guest, pool, device, backup-target, backup-schedule or defaults", kind)
+		return fmt.Errorf("kind %.40q: use guest, pool, device, backup-target, backup-schedule, dr or defaults", kind)
 	}
 	h.Kind, h.file = kind, file
 	key := [2]string{kind, h.id}

@@ -87,7 +87,7 @@ func NewPlan(ctx context.Context, agent *api.Client, desired *Desired, options O
 		p.nodes = append(p.nodes, p.status.Cluster.Members[i].Name)
 	}
 	p.nodes = slices.Compact(slices.Sorted(slices.Values(p.nodes)))
-	for _, part := range []func(context.Context, *Desired) error{p.planPools, p.planDevices, p.planTargets, p.planGuests, p.planSchedules} {
+	for _, part := range []func(context.Context, *Desired) error{p.planPools, p.planDevices, p.planTargets, p.planGuests, p.planSchedules, p.planDR} {
 		if err := cmp.Or(part(ctx, desired), ctx.Err()); err != nil {
 			return nil, err
 		}
@@ -99,7 +99,7 @@ func NewPlan(ctx context.Context, agent *api.Client, desired *Desired, options O
 			return 1
 		case c.Action != Remove:
 			return 0
-		case c.Kind == kindSchedule:
+		case c.Kind == kindSchedule || c.Kind == kindDR:
 			return -2
 		case c.Kind == kindGuest:
 			return -1

@@ -68,7 +68,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 		},
 		Before: checkGlobalFlags,
 		Commands: setUsageHandlers(withConnection("", []*cli.Command{
-			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshotCommand(), backupCommand(),
+			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshotCommand(), backupCommand(), drCommand(),
 			exportCommand(), importCommand(), imageCommand(), poolCommand(), deviceCommand(), applyCommand(),
 			migrateCommand(), haCommand(), ftCommand(), upgradeCommand(),
 			eventsCommand(), statusCommand(), jobCommand(), topCommand(), balanceCommand(), webConsoleCommand(),

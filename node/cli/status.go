@@ -102,6 +102,10 @@ func printStatus(w *tabwriter.Writer, s api.Status) {
 		fmt.Fprintln(w)
 		printVMTable(w, s.VMs)
 	}
+	if len(s.DR) > 0 {
+		fmt.Fprintln(w)
+		printCopies(w, s.DR)
+	}
 }
 
 // isReasonShown reports whether the summary line, a risk or an alarm already contains reason.

@@ -22,7 +22,8 @@ func vmCommand() *cli.Command {
 		vmCreateCommand(), vmSetCommand(), vmRenameCommand(), vmCloneCommand(),
 		&cli.Command{Name: "ls", Usage: "list guests", Flags: []cli.Flag{selectorFlag()}, Action: vmList},
 		&cli.Command{Name: "show", Usage: "show the state and the spec of a guest", ArgsUsage: "NAME", Action: vmShow},
-		vmVerbCommand(api.Start, "start a guest and wait until it runs", forceFlag("skip the failover capacity check")),
+		vmVerbCommand(api.Start, "start a guest and wait until it runs", forceFlag("skip the failover capacity check"),
+			switchFlag("confirm-not-promoted", "start a replicated guest although its other site does not answer")),
 		vmVerbCommand(api.Stop, "shut a guest down; kill it if it does not stop in time",
 			&cli.DurationFlag{Name: "timeout", Value: time.Minute, Usage: "wait up to `TIME` for the guest to shut down, such as 30s"}),
 		vmVerbCommand(api.Kill, "stop a guest immediately, like a power cut"),
@@ -55,7 +56,17 @@ func vmVerbCommand(verb api.LifecycleOperation, usage string, flags ...cli.Flag)
 						return api.VM{}, err
 					}
 				}
+				if c.Bool("confirm-not-promoted") {
+					if err := (api.DRClient{Client: agent}).ConfirmNotPromoted(c.Context, guest); err != nil {
+						return api.VM{}, err
+					}
+				}
 				v, err := agent.Act(c.Context, guest, verb, timeout)
+				if c.Bool("confirm-not-promoted") && err != nil { // a guest that was waiting starts by itself
+					if now, _ := agent.VM(c.Context, guest); now.PID != 0 {
+						v, err = now, nil
+					}
+				}
 				printWarnings(c, v.Warnings...)
 				return v, err
 			}

@@ -27,7 +27,9 @@ const hotplugResyncNote = "A running, protected guest is paused for a moment, so
 func deviceAddCommand(kind, argument, example string) *cli.Command {
 	flags := []cli.Flag{pendingFlag(), forceFlag("skip the free space and MAC address checks")}
 	if kind == "disk" {
-		flags = append(flags, checksumFlag("a downloaded image"))
+		flags = append(flags, checksumFlag("a downloaded image"), &cli.StringFlag{
+			Name: "from", Usage: "attach a disk of a snapshot, backup or recovery point, read-only: `NAME|ID[:DISK]`; DISK is then only name=NAME",
+		})
 	}
 	return &cli.Command{
 		Name: "add", Usage: "add a " + ifElse(kind == "nic", "NIC", kind), ArgsUsage: "NAME " + argument,
@@ -38,6 +40,13 @@ func deviceAddCommand(kind, argument, example string) *cli.Command {
 			"   vmctl vm %[2]s add web %[4]s", argument, kind, hotplugResyncNote, example),
 		Flags: flags,
 		Action: deviceAction(argument, func(c *cli.Context, agent api.DeviceClient, name, text string) (api.VM, error) {
+			if c.IsSet("from") {
+				diskName, isName := strings.CutPrefix(text, "name=")
+				if text != "" && !isName || c.Bool("pending") || c.IsSet("checksum") {
+					return api.VM{}, usageErrorf(c, "--from takes no other option than name=NAME")
+				}
+				return agent.Attach(c.Context, name, api.AttachOptions{From: c.String("from"), Name: diskName})
+			}
 			options, err := parseDeviceOptions(kind, text)
 			if err != nil {
 				return api.VM{}, err
@@ -70,6 +79,9 @@ func deviceRemoveCommand(kind, argument, description string, flags ...cli.Flag) 
 func deviceAction(argument string, do func(c *cli.Context, agent api.DeviceClient, name, what string) (api.VM, error)) cli.ActionFunc {
 	return func(c *cli.Context) error {
 		args, err := exactArgs(c, "NAME", argument)
+		if c.IsSet("from") && c.NArg() == 1 {
+			args, err = []string{c.Args().First(), ""}, nil
+		}
 		if err != nil {
 			return err
 		}
@@ -87,6 +99,9 @@ func deviceAction(argument string, do func(c *cli.Context, agent api.DeviceClien
 		var devices []string
 		for _, d := range spec.Disks {
 			devices = append(devices, "disk "+d.Name)
+		}
+		for _, a := range spec.Attachments {
+			devices = append(devices, "read-only disk "+a.Name)
 		}
 		for _, n := range spec.NICs {
 			devices = append(devices, "NIC "+n.MAC)

@@ -179,6 +179,9 @@ func printVM(w *tabwriter.Writer, v api.VM) {
 		}
 		fmt.Fprintf(w, "verified\t%s\n", lastVerifiedText(v.Verified))
 	}
+	if g := v.DR; g != nil {
+		fmt.Fprintf(w, "other site\t%s%s, copy %s, %s\n", ifElse(g.Here, "", "it runs at "), g.Site, copyAgeText(*g), tableCell(drStateText(*g)+reasonSuffix(g.Problem)))
+	}
 	if v.Backup != nil {
 		fmt.Fprintf(w, "backup\t%s\n", backupSummaryText(*v.Backup))
 	}

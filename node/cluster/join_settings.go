@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"vmctl/node/records"
@@ -31,6 +32,9 @@ func (x *RecordSyncer) isJoining() (joining bool) {
 func DiscardOwnSettings(tx *store.Tx) (discarded []string, err error) {
 	rows, err := records.SharedSettings.List(tx, "")
 	for _, row := range rows {
+		if kind, _, _ := strings.Cut(row.Key, "/"); kind == records.KindDRClaim || kind == records.KindDRGuest {
+			continue // they keep this node's guests from running at two sites
+		}
 		if len(row.Value.Value) > 0 {
 			discarded = append(discarded, row.Key)
 		}

@@ -24,6 +24,8 @@ type HostOperation struct {
 	Record operation.Record
 	// InstantRestore is stored with the record of the guest that the operation creates.
 	InstantRestore *records.InstantRestore
+	// RequiredUUID, if set, makes a creation fail rather than give the guest another UUID.
+	RequiredUUID string
 
 	guests   *Manager
 	depth    int

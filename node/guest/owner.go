@@ -89,6 +89,11 @@ func (g *Guest) bringUp(ctx context.Context) (*state.Machine, error) {
 		if err != nil {
 			return nil, err
 		}
+		if g.attempt != nil {
+			if err := g.passGate(ctx); err != nil {
+				return nil, err
+			}
+		}
 		if failover != nil {
 			g.noteFastFailover(*failover)
 			if m, err := g.Secondary.Promote(ctx, *failover, g.resumeMode()); m != nil || err != nil {
@@ -248,6 +253,10 @@ func (g *Guest) boot(ctx context.Context) (*state.Machine, error) {
 func (g *Guest) handleStartError(err error) {
 	attempt, name := g.attempt, g.Name()
 	switch {
+	case errors.As(err, new(gateError)):
+		g.FailAndDelayStart(err.Error(), time.Second)
+		g.host.Planner.Submit(scheduler.GuestExited{ID: ha.GuestID(g.ID)})
+		return
 	case attempt != nil && errors.Is(err, run.ErrNoLease):
 		g.host.Planner.Submit(scheduler.GuestExited{ID: ha.GuestID(g.ID)})
 		return

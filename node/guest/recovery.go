@@ -239,7 +239,8 @@ func describeInterrupted(op operation.Record, guestName string) string {
 }
 
 // AbandonOperation drops the stored operations of a job that no command runs, at whatever step they are. It reports whether
-// there was one. A migration and an instant restore cannot be abandoned, because the guest depends on their end.
+// there was one. A migration, an instant restore and a move to another site cannot be abandoned, because the guest depends
+// on their end.
 func (g *Guest) AbandonOperation(id string) (found bool, _ error) {
 	for _, holder := range g.Holders() {
 		if holder.ID == id && holder.Kind == operation.MoveReplica {
@@ -249,7 +250,7 @@ func (g *Guest) AbandonOperation(id string) (found bool, _ error) {
 		if holder.ID != id || !holder.IsUnattended {
 			continue
 		}
-		if holder.Kind == operation.Migrate || holder.Kind == operation.InstantRestore {
+		if operation.OfKind(operation.Migrate, operation.InstantRestore, operation.MoveSite)(holder.Record) {
 			return true, g.refusal("cancel the "+holder.Noun()+" of", "it ends by itself")
 		}
 		if err := g.UpdateOwnedRecord(func(r *records.Guest) { r.Operations = r.Operations.Without(holder.Is) }); err != nil {

@@ -112,6 +112,17 @@ func (t emitter) node(s api.Status) {
 		t.gauge("alarm_start_time_seconds", "Time at which an active alarm was raised, as a Unix timestamp.",
 			float64(a.Since.Unix()), labels{{"kind", a.Kind}, {"vm", a.VM}})
 	}
+	for _, g := range s.DR {
+		if g.Node != s.Node.Name || g.State == api.DREnded {
+			continue
+		}
+		copied := labels{{"vm", g.VM}, {"uuid", g.UUID}, {"site", g.Site}}
+		t.gauge("dr_rpo_seconds", "Age that a guest's copy at another site should not exceed.", g.RPOSeconds, copied)
+		t.gauge("dr_here", "Whether this site holds a replicated guest, rather than its copy.", boolValue(g.Here), copied)
+		if g.AgeSeconds != nil {
+			t.gauge("dr_copy_age_seconds", "Age of a guest's newest recovery point.", *g.AgeSeconds, copied)
+		}
+	}
 	for _, p := range s.Node.Pools {
 		pool := labels{{"pool", p.Name}}
 		t.gauge("pool_up", "Whether the storage of a pool is available.", boolValue(p.Problem == ""), pool)

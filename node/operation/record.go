@@ -27,6 +27,7 @@ const (
 	Protect        Kind = "protect" // after an instant restore that could not
 	Migrate        Kind = "migrate"
 	MoveReplica    Kind = "move-replica" // to another node
+	MoveSite       Kind = "move-site"    // to another site
 	Remove         Kind = "remove"
 )
 
@@ -39,7 +40,8 @@ const (
 	Drain  Kind = "drain"
 	Rekey  Kind = "rekey" // of a backup target
 
-	Upgrade Kind = "upgrade" // this host's part of the site's plan
+	RecoveryTest Kind = "recovery-test" // of recovery points
+	Upgrade      Kind = "upgrade"       // this host's part of the site's plan
 )
 
 // The kinds that are never stored, because an interruption leaves nothing to complete.
@@ -47,6 +49,7 @@ const (
 	Drill           Kind = "drill"
 	Preview         Kind = "preview" // of a change or a migration
 	Snapshot        Kind = "snapshot"
+	RecoveryPoint   Kind = "recovery-point"
 	MoveReplicaDisk Kind = "move-replica-disk" // to another pool of its host
 	MovePool        Kind = "move-pool"         // of the pool that holds its disks, which is stored with the pool
 	OfflineStream   Kind = "offline-stream"    // a part of the instant restore of a stopped guest
@@ -71,7 +74,7 @@ type Record struct {
 	Name        string `msgpack:"name,omitempty"`        // of a new or renamed guest
 	FormerName  string `msgpack:"former_name,omitempty"` // of a renamed guest, or of a removed one that is restored
 	Destination string `msgpack:"destination,omitempty"` // a node
-	Source      string `msgpack:"source,omitempty"`      // a snapshot or a backup target
+	Source      string `msgpack:"source,omitempty"`      // a snapshot, a backup target or another site
 	Disk        string `msgpack:"disk,omitempty"`
 	File        string `msgpack:"file,omitempty"` // the disk's file on Node
 	Pool        string `msgpack:"pool,omitempty"` // that of File, which may move before the recovery
@@ -92,6 +95,13 @@ type Record struct {
 	// Repository is the ID of the repository, on the target Source, that gets the key with the hash KeyDigest.
 	Repository string `msgpack:"repository,omitempty"`
 	KeyDigest  string `msgpack:"key_digest,omitempty"`
+	// Point is the guest's last recovery point, with which the site Holder begins the tenure Generation.
+	Point       string        `msgpack:"point,omitempty"`
+	Holder      string        `msgpack:"holder,omitempty"`
+	Generation  uint64        `msgpack:"generation,omitempty"`
+	StopTimeout time.Duration `msgpack:"stop_timeout,omitempty"`
+	// Guests are the UUIDs of guests that exist only for the operation.
+	Guests []string `msgpack:"guests,omitempty"`
 	// TemporarySnapshot is the ID or the name of a snapshot on Node that exists only for the operation.
 	TemporarySnapshot string `msgpack:"temporary_snapshot,omitempty"`
 }

@@ -57,10 +57,22 @@ func (s Settings[T]) table() store.Table[Setting] {
 }
 
 // All returns the settings by name.
-func (s Settings[T]) All() (map[string]T, error) {
+func (s Settings[T]) All() (map[string]T, error) { return s.Under("") }
+
+// Get returns a setting, or nil.
+func (s Settings[T]) Get(name string) (*T, error) {
+	all, err := s.Under(name)
+	if value, exists := all[name]; exists {
+		return &value, err
+	}
+	return nil, err
+}
+
+// Under returns the settings whose names begin with prefix.
+func (s Settings[T]) Under(prefix string) (map[string]T, error) {
 	all, table := map[string]T{}, s.table()
 	return all, s.db.View(func(tx *store.Tx) error {
-		for row, err := range table.ScanPrefix(tx, s.kind+"/") {
+		for row, err := range table.ScanPrefix(tx, s.kind+"/"+prefix) {
 			var value T
 			if err == nil && len(row.Value.Value) > 0 {
 				err = msgpack.Unmarshal(row.Value.Value, &value)

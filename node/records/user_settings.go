@@ -23,6 +23,9 @@ const (
 	KindService      = "service"
 	KindBalance      = "balance"
 	KindCluster      = "cluster"
+	KindDRSite       = "dr-site"
+	KindDRSource     = "dr-source"
+	KindDRGuest      = "dr-guest"
 	KindBackupTarget = "place" // stored in Backups
 	KindBackupPlan   = "plan"  // stored in Backups
 )
@@ -30,7 +33,9 @@ const (
 // IsUserSetting reports whether a key is that of a setting that users change.
 func IsUserSetting(key string) bool {
 	kind, _, _ := strings.Cut(key, "/")
-	return slices.Contains([]string{KindAccount, KindSSO, KindDevice, KindService, KindBalance, KindCluster, KindBackupTarget, KindBackupPlan}, kind)
+	return slices.Contains([]string{
+		KindAccount, KindSSO, KindDevice, KindService, KindBalance, KindCluster, KindBackupTarget, KindBackupPlan, KindDRSite, KindDRSource, KindDRGuest,
+	}, kind)
 }
 
 // IsBackupSetting reports whether a key is that of a backup target or plan.
@@ -156,6 +161,9 @@ func NewUserSettings[T any](db *store.DB, kind string, writer SettingWriter) Use
 
 // All returns the settings by name.
 func (s UserSettings[T]) All() (map[string]T, error) { return s.stored.All() }
+
+// Get returns a setting, or nil.
+func (s UserSettings[T]) Get(name string) (*T, error) { return s.stored.Get(name) }
 
 // Set stores a setting, or removes it if value is nil.
 func (s UserSettings[T]) Set(name string, value *T) error {

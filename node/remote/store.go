@@ -25,6 +25,8 @@ type Site struct {
 	Token string `yaml:"token" json:"-"`
 	// Cluster is the ID of the site's cluster. It is empty for a single host, and in a file that release 0.3.0 has written.
 	Cluster string `yaml:"cluster,omitempty" json:"cluster,omitempty"`
+	// Remedy is the command that updates the site, and TokenCommand the one that creates its token. They default to those of a remote.
+	Remedy, TokenCommand string `yaml:"-" json:"-"`
 	// OnHostLeft, if not nil, is told of a host that is passed over because it has left the cluster.
 	OnHostLeft func(warning string) `yaml:"-" json:"-"`
 }

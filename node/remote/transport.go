@@ -60,7 +60,8 @@ func (t *transport) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func (s Site) errBadToken() error {
 	return api.Errorf(api.Failed, "remote %s does not accept the token: it is wrong, has expired or was revoked", s.Name).
-		WithHint("Create one with `vmctl console token NAME` at the site, and store it with `vmctl remote add --replace`.")
+		WithHint("Create one with `%s` at the site, and store it with `%s`.",
+			cmp.Or(s.TokenCommand, "vmctl console token NAME"), cmp.Or(s.Remedy, "vmctl remote add --replace"))
 }
 
 func (t *transport) CloseIdleConnections() {
@@ -181,7 +182,7 @@ func (s Site) pinCheck(host Host) func(*x509.Certificate) error {
 		}
 		return api.Errorf(api.Unsafe, "remote %s: the certificate of %s has changed, so nothing was sent", s.Name, host.URL).
 			WithHint("It now has the fingerprint %s. If `vmctl console enable` on that host prints the same, "+
-				"run `vmctl remote add %s %s --replace --fingerprint FINGERPRINT`.", api.CertificateFingerprint(leaf), s.Name, host.URL)
+				"run `%s --fingerprint FINGERPRINT`.", api.CertificateFingerprint(leaf), cmp.Or(s.Remedy, "vmctl remote add "+s.Name+" "+host.URL+" --replace"))
 	}
 }
 

@@ -63,6 +63,8 @@ type Authenticator struct {
 	PBKDF2Iterations int
 	// Cluster may be replaced before the first call.
 	Cluster Cluster
+	// SourceOfToken, if not nil, returns the site that has a token of `vmctl dr accept`, or "".
+	SourceOfToken func(token string) string
 
 	accounts records.UserSettings[account]
 	sso      records.UserSettings[ssoSettings]

@@ -59,6 +59,10 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 	admin.Uploads = api.NewUploadQueue()
 	roles := map[api.AccountRole]api.RequestQueues{api.Look: roleLanes(), api.Operate: roleLanes(), api.Administer: admin}
 	anonymous, logins, signOns := anonymousLanes()
+	perGuest := throttle.ConcurrencyLimit{PerClient: 300, Total: 1536} // each replicated guest has one connection
+	sources := throttle.NewRequestQueue(throttle.RequestQueueLimits{
+		Active: perGuest, Queued: perGuest, Timeout: queueTimeout, Workers: 1, MaxWorkerTime: 50 * time.Millisecond, StreamsBody: true,
+	})
 	server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		lane, client, user := anonymous, throttle.RateLimitKeyOfRequest(r.Context()), ""
 		if r.Method == http.MethodPost && r.URL.Path == "/session" {
@@ -67,6 +71,8 @@ func (s *Server) limit(server *http.Server, listener net.Listener) net.Listener 
 			lane = signOns
 		} else if who, ok := s.Authenticate(secretOf(r)); ok && who.Role.May(api.Look) {
 			lane, client, user = roles[who.Role].For(r), who.Name, who.Name
+		} else if ok && who.Role == api.Replicate && r.Header.Get("Upgrade") != "" {
+			lane, client, user = sources, who.Name, who.Name
 		}
 		if err := lane.Serve(w, r, client, next); err != nil {
 			if r.Context().Err() == nil { // a client that disconnected was not refused

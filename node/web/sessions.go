@@ -98,6 +98,11 @@ func (k *Authenticator) EndAllSessions() {
 // Authenticate returns the principal of a token or session secret, and reports whether the secret
 // is valid.
 func (k *Authenticator) Authenticate(tokenOrSessionSecret string) (caller Principal, valid bool) {
+	if k.SourceOfToken != nil {
+		if source := k.SourceOfToken(tokenOrSessionSecret); source != "" {
+			return Principal{api.SourceCallerPrefix + source, api.Replicate}, true
+		}
+	}
 	sum := hashSecret(tokenOrSessionSecret)
 	k.mu.Lock()
 	s := k.sessions[sum]

@@ -2,6 +2,7 @@ package specs
 
 import (
 	"crypto/sha256"
+	"strings"
 
 	"github.com/google/uuid"
 )
@@ -25,4 +26,15 @@ func withSelftestChecksum(id uuid.UUID) uuid.UUID {
 	sum := sha256.Sum256(append([]byte(selftestPrefix), id[:10]...))
 	copy(id[10:], sum[:])
 	return id
+}
+
+// The guests of `vmctl dr test` have both this prefix and this label, whose value is the site.
+const (
+	RecoveryTestPrefix = "dr-test-"
+	RecoveryTestLabel  = "dr-test"
+)
+
+// IsRecoveryTestGuest reports whether `vmctl dr test` has created the guest.
+func (s Spec) IsRecoveryTestGuest() bool {
+	return strings.HasPrefix(s.Name, RecoveryTestPrefix) && s.Labels[RecoveryTestLabel] != ""
 }

@@ -70,6 +70,7 @@ func (s Spec) checkSlots(f *Problems, h HostInfo) {
 	} else if s.MaxMemory != 0 && (s.MaxMemory%MiB != 0 || h.Memory > 0 && s.MaxMemory > h.Memory) {
 		f.Add("max_memory %v: use a multiple of 1M between %v (the value of memory) and this host's memory", s.MaxMemory, s.Memory)
 	}
+	s.checkAttachments(f)
 	var taken []int // the NICs' slots follow those of the disks
 	check := func(what string, first, number, limit int, badRemovable bool) {
 		if number < 0 || number >= limit || slices.Contains(taken, first+number) {

@@ -26,6 +26,8 @@ type Spec struct {
 	Disks []Disk `yaml:"disks,omitempty" json:"disks,omitempty" msgpack:"disks,omitempty"`
 	NICs  []NIC  `yaml:"nics,omitempty" json:"nics,omitempty" msgpack:"nics,omitempty"`
 
+	Attachments []Attachment `yaml:"attachments,omitempty" json:"attachments,omitempty" msgpack:"attachments,omitempty"`
+
 	// Kernel, Initrd and Append configure direct kernel boot. The files are copied into the guest's
 	// directory at creation, because the peer needs them too.
 	Kernel string `yaml:"kernel,omitempty" json:"kernel,omitempty" msgpack:"kernel,omitempty"`
@@ -96,6 +98,7 @@ func (s Spec) usedNewFields() map[string]bool {
 	anyDisk := func(uses func(Disk) bool) bool { return slices.ContainsFunc(s.Disks, uses) }
 	anyNIC := func(uses func(NIC) bool) bool { return slices.ContainsFunc(s.NICs, uses) }
 	return map[string]bool{
+		"attachments":    len(s.Attachments) > 0,
 		"boot":           len(s.Boot) > 0,
 		"bus":            anyDisk(func(d Disk) bool { return d.Bus != "" }),
 		"cdroms":         len(s.CDROMs) > 0,
@@ -158,6 +161,10 @@ func HardwareOnlySpec(s Spec) Spec {
 	s.CDROMs, s.Devices = WithoutCDMedia(s.CDROMs), s.EmptyPorts()
 	if s.CloudInit != nil {
 		s.CloudInit = new(cloudinit.CloudInit)
+	}
+	s.Attachments = slices.Clone(s.Attachments)
+	for i, a := range s.Attachments {
+		s.Attachments[i] = Attachment{Name: fmt.Sprint("stored", a.Slot), Slot: a.Slot}
 	}
 	disks, nics := s.Disks, s.NICs
 	s.Disks, s.NICs = nil, nil

@@ -38,6 +38,7 @@ func (rn *Runner) updateAlarms(now time.Time) error {
 	if err != nil {
 		return err
 	}
+	rn.updateRestoredElsewhere(targets)
 	status := map[[2]string]records.BackupStatus{}
 	unreachable, full := map[string]string{}, map[string]string{}
 	for _, r := range rows {
@@ -83,7 +84,7 @@ func (rn *Runner) updateAlarms(now time.Time) error {
 		failedTest := lastFailedTest(rows, g.ID)
 		// A test guest that showed no login prompt raises the alarm only if the original guest does
 		// show one.
-		bad := failedTest != nil && g.IsOwner() && (isDamaged(failedTest) || hasBooted(g, loginPrompt))
+		bad := failedTest != nil && g.IsOwner() && (isDamaged(failedTest) || snapshots.HasBooted(g, snapshots.LoginPrompt))
 		rn.Alarms.RaiseOrClear(alarmRestoreTestFailed, g.Name(), bad, failedTestText(g.Name(), failedTest))
 		rn.Alarms.RaiseOrClear(alarmLate, g.Name(), len(text) > 0, "the last backups of "+g.Name()+" were missed: "+strings.Join(text, ", "))
 	}
@@ -139,7 +140,7 @@ type spaceCheck struct {
 	low  bool
 }
 
-// checkFreeSpace records whether the target is nearly full. It runs in the target's own worker, so
+// checkFreeSpace records whether the target is nearly full, and reads its restore marks. It runs in the target's own worker, so
 // a target that hangs blocks nothing else.
 func (w *targetWorker) checkFreeSpace(ctx context.Context, target records.BackupTarget, now time.Time) {
 	if now.Before(w.space.next) {
@@ -147,6 +148,9 @@ func (w *targetWorker) checkFreeSpace(ctx context.Context, target records.Backup
 	}
 	w.space.next = now.Add(targetSpaceInterval)
 	defer w.lowSpace.LoadOrStore(target.Name, "") // mark the target as checked even on failure
+	if err := w.readRestoreMarks(ctx, target); err != nil {
+		w.Log.Debug("cannot read which guests were restored elsewhere", "target", target.Name, "error", err)
+	}
 	r, err := w.targets.targetCapacity(ctx, target)
 	if err != nil || !r.known { // nothing to check; if the target is broken, the next backup reports that
 		return

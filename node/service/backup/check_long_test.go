@@ -17,6 +17,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/records"
+	"vmctl/node/service/snapshots"
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/snapshot"
 	"vmctl/snapshot/schedule"
@@ -202,7 +203,7 @@ func TestWeeklyRestoreTestPerTarget(t *testing.T) {
 	}
 	console := b.AddGuest("web").Layout.SerialLogPath()
 	b.Must(os.MkdirAll(filepath.Dir(console), 0o700))
-	b.Must(os.WriteFile(console, []byte(loginPrompt), 0o600))
+	b.Must(os.WriteFile(console, []byte(snapshots.LoginPrompt), 0o600))
 	poll := func(want string) {
 		t.Helper()
 		b.testNextDue(t.Context(), time.Now())

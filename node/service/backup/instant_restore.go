@@ -17,7 +17,6 @@ import (
 	"vmctl/node/service/snapshots"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/vm/specs"
 )
 
 // InstantRestorer starts guests from their backups at once, and streams their disks while they run.
@@ -57,7 +56,7 @@ func (ir *InstantRestorer) restoreInstant(ctx context.Context, found storedBacku
 	progress(work)
 	ctx, op := ir.Guests.BeginOnHost(ctx, operation.Create, name)
 	defer op.End()
-	if op.InstantRestore, op.Record.Starts = streamFrom(found), true; found.Memory && !o.NoMemory {
+	if op.InstantRestore, op.Record.Starts = snapshots.StreamFrom(found.Snapshot, found.target.Name), true; found.Memory && !o.NoMemory {
 		op.Record.Resume = snapshots.SavedMemoryOf(found.Snapshot, found.target.Name)
 	}
 	v, err := ir.cloner.CreateForInstantRestore(ctx, found.Snapshot, found.store, name, o.As == "", o.Force)
@@ -84,18 +83,6 @@ func (ir *InstantRestorer) restoreInstant(ctx context.Context, found storedBacku
 	}
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil
-}
-
-// streamFrom returns the record of a new guest that reads its disks from a backup. It protects the backup from deletion.
-func streamFrom(found storedBackup) *records.InstantRestore {
-	from := records.InstantRestore{Target: found.target.Name, Backup: found.ID, Key: found.Key, Time: found.Time, Protection: found.Spec.Protection}
-	if found.Spec.Restart.OnCrash == specs.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which a streaming guest lacks
-		from.OnCrash = specs.OnCrashResumeCheckpoint
-	}
-	for _, d := range found.Disks {
-		from.Disks = append(from.Disks, records.DiskSize{Name: d.Name, Size: d.Size})
-	}
-	return &from
 }
 
 // AddRecoverer has instant restores completed by their guests' owner. That needs no lease, because a QEMU that waits for a

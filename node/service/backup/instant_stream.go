@@ -4,10 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"net"
-	"os"
-	"path/filepath"
 	"sync"
 	"time"
 
@@ -39,7 +35,7 @@ func (ir *InstantRestorer) serveFromBackup(ctx context.Context, g *guest.Guest, 
 		}
 		exports[d.Name] = export.NBDExport(ctx)
 	}
-	listener, err := listenForQEMU(g.Layout.InstantRestoreNBDSocket())
+	listener, err := nbd.ListenForQEMU(g.Layout.InstantRestoreNBDSocket())
 	if err != nil {
 		return err
 	}
@@ -48,24 +44,6 @@ func (ir *InstantRestorer) serveFromBackup(ctx context.Context, g *guest.Guest, 
 	err = ir.streamUntilDone(ctx, g)
 	cancel()
 	return errors.Join(err, <-served)
-}
-
-// listenForQEMU opens a Unix socket that only QEMU can reach, replacing any stale socket at path.
-func listenForQEMU(path string) (net.Listener, error) {
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return nil, err
-	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
-	}
-	listener, err := net.Listen("unix", path)
-	if err != nil {
-		return nil, err
-	}
-	if err := os.Chmod(path, 0o666); err != nil { // QEMU runs as another user; the directory restricts access
-		return nil, errors.Join(err, listener.Close())
-	}
-	return listener, nil
 }
 
 // stalledDisks tracks the disks of a guest whose reads are waiting for the backup target.

@@ -230,6 +230,9 @@ func (m *Maintainer) backupsInUse() map[string]bool {
 		if needed, found := backupNeededBy(g.State()); found {
 			ids[needed.id] = true
 		}
+		for _, a := range g.Spec().Attachments {
+			ids[a.Snapshot] = ids[a.Snapshot] || a.Store != ""
+		}
 	}
 	return ids
 }

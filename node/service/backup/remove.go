@@ -35,7 +35,7 @@ func (m *Maintainer) RemoveBackup(ctx context.Context, guestName, backupID strin
 	}
 	op := fmt.Sprintf("remove backup %s of %s", found.ID[:min(shortIDLength, len(found.ID))], found.Spec.Name)
 	if m.backupsInUse()[found.ID] {
-		return api.Backup{}, api.Errorf(api.Conflict, "%s: a guest is still streaming its disks from this backup, or will load its memory at its start", op).
+		return api.Backup{}, api.Errorf(api.Conflict, "%s: a guest is still streaming its disks from this backup, has one attached, or will load its memory at its start", op).
 			WithHint("`vmctl vm ls` shows which guest, and its progress.")
 	}
 	others := slices.DeleteFunc(all, func(t storedBackup) bool {

@@ -24,6 +24,8 @@ import (
 type Repositories struct {
 	catalog *Catalog
 	local   *snapshot.LocalStore
+	// OpenOther, if not nil, opens a store that is no backup target. It returns nil for a name that it does not know.
+	OpenOther func(ctx context.Context, name string) (*snapshot.Store, error)
 
 	mu   sync.Mutex
 	open map[string]cachedRepository // by target name
@@ -271,6 +273,11 @@ func oneLine(err error) string {
 
 // OpenTargetStore opens the snapshot store of the named backup target.
 func (rp *Repositories) OpenTargetStore(ctx context.Context, targetName string) (*snapshot.Store, error) {
+	if rp.OpenOther != nil {
+		if store, err := rp.OpenOther(ctx, targetName); store != nil || err != nil {
+			return store, err
+		}
+	}
 	target, err := rp.catalog.target(targetName)
 	if err != nil {
 		return nil, err

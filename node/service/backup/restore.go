@@ -69,6 +69,9 @@ func (rs *Restorer) RestoreBackup(ctx context.Context, guestName string, o api.B
 			warnings = append(warnings, fmt.Sprintf("%s may have no backup schedule: %s", g.Name(), oneLine(failed)))
 		}
 	}
+	if g, lookupErr := rs.Guests.Lookup(found.Spec.Name); o.As == "" && lookupErr == nil && (creates || err == nil) {
+		warnings = append(warnings, rs.targets.markRestored(context.WithoutCancel(ctx), found, g.ID)...)
+	}
 	work.Warnings = append(work.Warnings, warnings...)
 	return work, err
 }
@@ -84,6 +87,9 @@ func (rs *Restorer) AddRecoverer(r guest.Recoverers) {
 		list, _, failure := rs.targets.listTargets(ctx, op.Source)
 		if i := slices.IndexFunc(list, func(b storedBackup) bool { return b.ID == op.Backup }); i >= 0 {
 			_, failure = rs.targets.reschedule(ctx, list[i], g.ID, g.Name(), op.FormerName == "")
+			if op.FormerName != "" {
+				rs.targets.markRestored(ctx, list[i], g.ID)
+			}
 		} else if failure == nil {
 			failure = fmt.Errorf("target %s does not list its backup", op.Source)
 		}

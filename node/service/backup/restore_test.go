@@ -10,6 +10,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/records"
+	"vmctl/node/service/snapshots"
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/snapshot"
 	"vmctl/vm/specs"
@@ -84,7 +85,7 @@ func TestWeeklyRestoreTest(t *testing.T) {
 		}))
 		if console := b.AddGuest(name).Layout.SerialLogPath(); name != "mute" {
 			b.Must(os.MkdirAll(filepath.Dir(console), 0o700))
-			b.Must(os.WriteFile(console, []byte(loginPrompt), 0o600))
+			b.Must(os.WriteFile(console, []byte(snapshots.LoginPrompt), 0o600))
 		}
 	}
 	b.corrupt(dir, "packs/*/*")

@@ -1,12 +1,10 @@
 package backup
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"sync"
 	"time"
@@ -16,7 +14,6 @@ import (
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/events"
-	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/service/guests"
@@ -60,8 +57,6 @@ const (
 	shortIDLength = 8
 	// restoreTestTimeout is the default time that a test guest has to show that it booted.
 	restoreTestTimeout = 10 * time.Minute
-	// loginPrompt is the console output that shows that a guest has booted.
-	loginPrompt = "login:"
 )
 
 // TestBackup runs a restore test: it starts a guest from the backup on this node, without a
@@ -189,7 +184,7 @@ func (rt *Tester) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o a
 	if o.TimeoutSeconds > 0 {
 		timeout = time.Duration(o.TimeoutSeconds * float64(time.Second))
 	}
-	marker := loginPrompt
+	marker := snapshots.LoginPrompt
 	if o.Console != "" {
 		marker = o.Console
 	}
@@ -197,7 +192,7 @@ func (rt *Tester) bootTestGuest(ctx context.Context, snap snapshot.Snapshot, o a
 		switch {
 		case ctx.Err() != nil:
 			return 0, "", ctx.Err()
-		case hasBooted(g, marker):
+		case snapshots.HasBooted(g, marker):
 			return time.Since(began), "", nil
 		case !g.IsRunning():
 			return 0, "it stopped before it finished booting", nil
@@ -226,16 +221,7 @@ func (bootTimeoutError) Is(target error) bool { return target == errNoBootSignal
 // if the user named console text to wait for.
 func (rt *Tester) lacksBootSignal(vm string, o api.BackupTestOptions) bool {
 	g := rt.Guests.Get(vm)
-	return o.Console == "" && g != nil && !hasBooted(g, loginPrompt)
-}
-
-// hasBooted reports whether the guest agent responds or the serial console log contains marker.
-func hasBooted(g *guest.Guest, marker string) bool {
-	if snapshots.HasGuestAgent(g) {
-		return true
-	}
-	console, err := os.ReadFile(g.Layout.SerialLogPath())
-	return err == nil && bytes.Contains(console, []byte(marker))
+	return o.Console == "" && g != nil && !snapshots.HasBooted(g, snapshots.LoginPrompt)
 }
 
 // markAsTestGuest turns a spec into that of a restore test's guest, which has no NICs, and is never failed over or restarted.
@@ -308,7 +294,7 @@ func (rt *Tester) testNextDue(ctx context.Context, now time.Time) {
 	}
 	for _, r := range dueForTest(rows, now) {
 		g := rt.Guests.Get(r.VM)
-		if g == nil || !g.IsOwner() || !hasBooted(g, loginPrompt) { // without a login prompt or guest agent, a test could not detect the boot
+		if g == nil || !g.IsOwner() || !snapshots.HasBooted(g, snapshots.LoginPrompt) { // without a login prompt or guest agent, a test could not detect the boot
 			continue
 		}
 		job, done := rt.jobs.Track(ctx, "run a scheduled restore test", rt.Guests.NameOf(ha.GuestID(r.VM)))

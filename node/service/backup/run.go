@@ -29,9 +29,10 @@ type Runner struct {
 	snapshots  *snapshots.Service
 	jobs       *api.JobList
 
-	agentCtx  atomic.Pointer[context.Context] // context that ends when the agent stops; set by Run
-	backingUp sync.Map                        // UUIDs of the guests that are being backed up
-	lowSpace  sync.Map                        // target name -> low-space warning, or ""
+	agentCtx     atomic.Pointer[context.Context] // context that ends when the agent stops; set by Run
+	backingUp    sync.Map                        // UUIDs of the guests that are being backed up
+	restoreMarks sync.Map                        // target name -> the other clusters' marks, by guest
+	lowSpace     sync.Map                        // target name -> low-space warning, or ""
 }
 
 // NewRunner returns a Runner.

@@ -181,6 +181,15 @@ func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, del
 	if g, err := e.OwnedGuest(guestName); err == nil && (specs.Spec{Disks: g.State().Record().Pending.Disks()}).HasDisk(diskName) {
 		return e.editor.DiscardPendingDisk(ctx, guestName, diskName)
 	}
+	if g, err := e.OwnedGuest(guestName); err == nil && g.Spec().AttachmentIndex(diskName) >= 0 {
+		return e.editor.Reconfigure(ctx, guestName, operation.Change, false, func(g *guest.Guest) (guests.SpecChange, error) {
+			spec := g.Spec()
+			if spec.Attachments = slices.DeleteFunc(slices.Clone(spec.Attachments), func(a specs.Attachment) bool { return a.Name == diskName }); len(spec.Attachments) == 0 {
+				spec.Attachments = nil
+			}
+			return guests.SpecChange{Spec: spec}, nil
+		})
+	}
 	return e.editor.Reconfigure(ctx, guestName, operation.RemoveDisk, false, func(g *guest.Guest) (guests.SpecChange, error) {
 		spec := g.Spec()
 		i := diskIndex(spec, diskName)

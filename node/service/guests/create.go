@@ -111,6 +111,9 @@ func (c *Creator) create(ctx context.Context, spec specs.Spec, opts createOption
 		return api.VM{}, err
 	}
 	defer unclaim()
+	if op.RequiredUUID != "" && n.spec.UUID != op.RequiredUUID {
+		return api.VM{}, api.Errorf(api.Conflict, "create %s: its UUID is not free yet", spec.Name)
+	}
 	if err := c.prepare(ctx, n, host); err != nil {
 		return api.VM{}, err
 	}

@@ -167,6 +167,9 @@ func (p *Power) orderStart(ctx context.Context, g *guest.Guest, admit func() err
 		return api.Errorf(api.Conflict, "start %s: it is a template", g.Name()).
 			WithHint("Clone it with `vmctl vm clone`, or run `vmctl vm set %s --template=false`.", g.Name())
 	}
+	if err := g.CheckHeld(); err != nil {
+		return err
+	}
 	p.startMu.Lock()
 	defer p.startMu.Unlock()
 	if err := admit(); err != nil {

@@ -169,6 +169,17 @@ func describeValue(key string, value []byte) string {
 			return "the password and the second factor with the role " + web.RoleDisplayName(account.Role)
 		}
 		return "the password with the role " + web.RoleDisplayName(account.Role)
+	case kind == records.KindDRSite:
+		var urls []string
+		for _, host := range decodeAs[records.DRSite](value).Hosts {
+			urls = append(urls, host.URL)
+		}
+		return strings.Join(urls, ",")
+	case kind == records.KindDRSource:
+		source := decodeAs[records.DRSource](value)
+		return fmt.Sprintf("pool %s of node %s, with the limit %d and %d days", source.Pool, source.Node, source.Limit, source.KeepDays)
+	case kind == records.KindDRGuest:
+		return fmt.Sprint("the RPO ", decodeAs[records.DRGuest](value).RPO)
 	case kind == records.KindSSO:
 		return "the provider " + decodeAs[storedSSO](value).Provider.Issuer
 	case kind == records.KindDevice:

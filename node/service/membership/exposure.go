@@ -63,6 +63,8 @@ func exposedBySetting(key string, value []byte) (list []api.Exposure) {
 		if account.TOTPSeed != "" {
 			add("totp", "the second factor of user "+name, "run `vmctl console user "+name+" --totp`")
 		}
+	case kind == records.KindDRSite:
+		add("dr-token", "the token for site "+name, "run `vmctl dr accept --new-token` there, and `vmctl dr site add "+name+" --replace` here")
 	case kind == records.KindSSO:
 		if provider := decodeAs[storedSSO](value).Provider; provider.ClientSecret != "" {
 			add("sso-secret", "the client secret for "+provider.Issuer, "replace it there, and run `vmctl console sso` with the new one")

@@ -191,6 +191,9 @@ func (s *Service) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) 
 				err = s.Peers.Syncer.ExpectNewcomer(request.Node)
 			}
 		}()
+		if err := s.checkKnowsOtherSites(request); err != nil {
+			return nil, err
+		}
 		if s.Peers.Members.IsGrown() {
 			return s.admitToRoster(ctx, request, conn)
 		}
@@ -301,4 +304,16 @@ func (s *Service) checkMayJoin(ctx context.Context, request transport.JoinReques
 		}
 	}
 	return nil
+}
+
+// checkKnowsOtherSites refuses a release that would start a guest without asking whether another site has promoted it.
+func (s *Service) checkKnowsOtherSites(request transport.JoinRequest) error {
+	settings, err := s.Peers.Settings()
+	for key, setting := range settings {
+		kind, _, _ := strings.Cut(key, "/")
+		if (kind == records.KindDRSite || kind == records.KindDRSource) && len(setting.Value) > 0 && !request.PinsKeys { // which came with the same release
+			return errors.New("its vmctl is too old for a cluster that replicates guests with another site; upgrade it first")
+		}
+	}
+	return err
 }

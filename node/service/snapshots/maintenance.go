@@ -101,8 +101,11 @@ func (s *Stores) measureAges(list []storedSnapshot) error {
 	return nil
 }
 
-// isInUse reports whether a guest is being restored from the snapshot.
+// isInUse reports whether a guest is being restored from the snapshot, or has one of its disks attached.
 func (s *Stores) isInUse(snap storedSnapshot) bool {
+	if s.attacherOf(snap) != nil {
+		return true
+	}
 	g := s.Guests.Get(snap.VM)
 	if g == nil {
 		return false

@@ -120,6 +120,10 @@ func (s *Service) RemoveSnapshot(ctx context.Context, vmName, snapshotName strin
 	if err != nil {
 		return s.removeDamagedSnapshot(ctx, snapshotName, err)
 	}
+	if g := s.attacherOf(snap); g != nil {
+		return api.Errorf(api.Conflict, "remove snapshot %s of %s: one of its disks is attached to %s", snapshotName, vmName, g.Name()).
+			WithHint("First remove that disk with `vmctl vm disk rm`.")
+	}
 	if s.isInUse(snap) {
 		return api.Errorf(api.Conflict, "remove snapshot %s of %s: the guest is being restored from it", snapshotName, vmName).
 			WithHint("Try again when that is done.")

@@ -27,6 +27,12 @@ type Stores struct {
 	agesSaved  time.Time    // when ages was last stored; used only by Run
 	needsPrune atomic.Bool  // the store may hold unreferenced data
 	syncMu     sync.Mutex   // held during syncCopies
+
+	pointGarbage struct { // what the removed recovery points have left since the last prune
+		sync.Mutex
+		bytes  int64
+		pruned time.Time
+	}
 }
 
 // NewStores returns the Stores of a node whose own store is local.
@@ -46,7 +52,7 @@ type storedSnapshot struct {
 
 func (k storedSnapshot) isOn(node string) bool { return slices.Contains(k.nodes, node) }
 
-// listLocal returns this node's store and its snapshots. Unreadable records are logged and skipped.
+// listLocal returns this node's store and its snapshots, without the recovery points. Unreadable records are logged and skipped.
 func (s *Stores) listLocal(ctx context.Context) (*snapshot.Store, []storedSnapshot, error) {
 	store, err := s.Local.Open(ctx)
 	if err != nil {
@@ -62,7 +68,7 @@ func (s *Stores) listLocal(ctx context.Context) (*snapshot.Store, []storedSnapsh
 	var all []storedSnapshot
 	isListed := map[string]bool{} // a fetch and another node's copy may have arrived at once
 	for _, snap := range list {
-		if !isListed[snap.ID] {
+		if !isListed[snap.ID] && !snap.RecoveryPoint {
 			all, isListed[snap.ID] = append(all, storedSnapshot{snap, store, []string{s.Node}}), true
 		}
 	}
@@ -96,6 +102,7 @@ func (s *Stores) list(ctx context.Context) ([]storedSnapshot, error) {
 		for _, snap := range lists[n] {
 			i := slices.IndexFunc(all, func(k storedSnapshot) bool { return k.ID == snap.ID })
 			switch {
+			case snap.RecoveryPoint:
 			case i < 0:
 				all = append(all, storedSnapshot{snap, stores[n], []string{node}})
 			case !all[i].isOn(node):

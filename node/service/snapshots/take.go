@@ -90,10 +90,10 @@ func (s *Service) take(ctx context.Context, g *guest.Guest, options api.Snapshot
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer watchSpace(ctx, s.StateDir, cancel)()
-	stored, err := s.captureAndStore(ctx, g, options, store, work, progress)
+	stored, err := s.captureAndStore(ctx, g, captureOptions{SnapshotOptions: options}, store, work, progress)
 	if errors.Is(err, memory.ErrPageNotCaptured) {
 		s.Log.Info("retrying the snapshot with all of the guest's memory", "vm", g.Name(), "reason", err)
-		stored, err = s.captureAndStore(ctx, g, options, store, work, progress)
+		stored, err = s.captureAndStore(ctx, g, captureOptions{SnapshotOptions: options}, store, work, progress)
 	}
 	if err != nil {
 		return snap, nil, causeOr(ctx, err)
@@ -107,10 +107,17 @@ func (s *Service) take(ctx context.Context, g *guest.Guest, options api.Snapshot
 	return snap, warnings, nil
 }
 
+// captureOptions adds what no user can ask for.
+type captureOptions struct {
+	api.SnapshotOptions
+	isRecoveryPoint bool
+	previousID      string // the last recovery point, which is none of the guest's ancestors
+}
+
 // captureAndStore captures the guest at one point in time and writes the capture to the store. It
 // fails with memory.ErrPageNotCaptured if the store needs a page that the incremental memory capture left
 // out. The next call then captures all of the memory.
-func (s *Service) captureAndStore(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store,
+func (s *Service) captureAndStore(ctx context.Context, g *guest.Guest, options captureOptions, store *snapshot.Store,
 	work api.SnapshotProgress, progress func(api.SnapshotProgress),
 ) (stored snapshot.Snapshot, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -154,9 +161,13 @@ func (s *Service) captureAndStore(ctx context.Context, g *guest.Guest, options a
 
 // capture takes a point-in-time capture of the guest. The caller must close the capture.
 func (s *Service) capture(ctx context.Context, g *guest.Guest, store *snapshot.Store,
-	options api.SnapshotOptions,
+	options captureOptions,
 ) (t snapshot.PutRequest, captured *replication.SnapshotCapture, err error) {
-	g.LockStep()
+	if !options.isRecoveryPoint {
+		g.LockStep()
+	} else if err := g.LockStepInBackground(ctx); err != nil {
+		return t, nil, err
+	}
 	defer g.UnlockStep()
 	if err := g.RefuseIf(ctx, "take a snapshot of", guest.InTransition); err != nil {
 		return t, nil, err
@@ -173,6 +184,9 @@ func (s *Service) capture(ctx context.Context, g *guest.Guest, store *snapshot.S
 	t.Record = snapshot.Record{
 		ID: rand.Text(), VM: g.ID, Name: options.Name, Node: s.Node, Description: options.Description, Before: now.Record().Snapshots,
 		Spec: spec, QEMU: s.qemuVersion, RunState: string(vm.StateStopped), Time: time.Now(), Backup: options.Backup, Passing: options.Passing,
+	}
+	if options.isRecoveryPoint {
+		t.RecoveryPoint, t.Passing, t.Before = true, true, nil
 	}
 	for _, d := range sizes {
 		t.Disks = append(t.Disks, snapshot.Disk{Name: d.Name, Size: d.Size})
@@ -200,7 +214,7 @@ func (s *Service) capture(ctx context.Context, g *guest.Guest, store *snapshot.S
 		s.Log.Info("reading the entire disks", "vm", g.Name(), "reason", err)
 	}
 	if t.DiskChangesSince = captured.ChangedExtents; m == nil {
-		t.CandidateBaseIDs = append(t.CandidateBaseIDs, now.Record().Snapshots...)
+		t.CandidateBaseIDs = slices.Concat(t.CandidateBaseIDs, []string{options.previousID}, now.Record().Snapshots)
 		t.DiskChangesSince = func(ctx context.Context, disk int, earlier string) (sparse.Ranges, error) {
 			if changed, err := captured.ChangedExtents(ctx, disk, earlier); err == nil {
 				return changed, nil

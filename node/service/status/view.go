@@ -40,6 +40,29 @@ type Viewer struct {
 	topology     *topology.Service
 	reporter     *membership.Reporter
 	backupStatus func(uuid string) *api.GuestBackup // returns nil for a guest without backups
+	// DR is nil, or is set before the agent runs.
+	DR Copies
+}
+
+// Copies describes the guests that are replicated with other sites.
+type Copies interface {
+	Copies() []api.DRGuest
+	// CopyOf returns nil for a guest that is not replicated.
+	CopyOf(uuid string) *api.DRGuest
+}
+
+func (s *Viewer) copies() []api.DRGuest {
+	if s.DR == nil {
+		return nil
+	}
+	return s.DR.Copies()
+}
+
+func (s *Viewer) copyOf(uuid string) *api.DRGuest {
+	if s.DR == nil {
+		return nil
+	}
+	return s.DR.CopyOf(uuid)
 }
 
 // NewViewer returns a Viewer.
@@ -144,6 +167,7 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 			Degraded: spec.Protection.Degraded, LatencySeconds: spec.Protection.LatencySeconds, MaxSlowdown: spec.Protection.MaxSlowdown,
 		},
 		Kept: s.diverged.Describe(g), Promote: s.promotionAdvice(ctx, g), Filling: viewInstantRestore(now), Backup: s.backupStatus(g.ID),
+		DR:      s.copyOf(g.ID),
 		Pending: now.Record().Pending.Describe(spec),
 	}
 	if pending, isPending := now.Record().PendingProtection(); isPending {

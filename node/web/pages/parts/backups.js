@@ -108,6 +108,15 @@ export function Freshness({ guest: { backup } }) {
       ${!tried ? t.neverVerified : tried.failed ? t.testFailed(tried.failed) : t.verified(moment(tried.time))}<//>`;
 }
 
+// Copies shows the age of the guests' copies at other sites, and of those that this site receives.
+export const Copies = ({ copies }) => copies?.length > 0 && html`<${Card} title=${t.otherSites}>
+  ${copies.map(({ vm, site, here, state, problem, age_seconds: age, rpo_seconds: rpo }) => html`
+    <${Item} name=${(here ? t.copyAt : t.copyFrom)(vm, site)} details=${[rpo > 0 && t.copyRPO(seconds(rpo)), problem]}>
+      <${Badge} tone=${{ replicating: 'good', late: 'bad' }[state] ?? 'idle'}>
+        ${age === undefined || state === 'taking-over' || state === 'ended' ? t.copyStates[state] : t.copyAge(seconds(Math.max(1, age)))}<//>
+    <//>`)}
+<//>`;
+
 const pageSize = 20;
 
 // BackupList shows the newest backups first. guest is absent for the backups of removed guests.
@@ -140,5 +149,6 @@ export function GuestBackups({ guest, may }) {
       <div class="row"><${Freshness} guest=${guest} /></div>
       <${BackupList} ...${{ list, backups, guest, may }} />
     <//>
+    <${Copies} copies=${guest.dr && [guest.dr]} />
     ${targets && html`<${Schedules} targets=${targets} guestNames=${[guest.name]} />`}`;
 }

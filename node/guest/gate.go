@@ -1,0 +1,55 @@
+package guest
+
+import (
+	"context"
+	"fmt"
+
+	"vmctl/node/model"
+	"vmctl/node/operation"
+)
+
+// StartGate keeps a guest from starting that may run at another site.
+type StartGate interface {
+	// CheckHeld fails if the guest is known to belong to another site.
+	CheckHeld(uuid string) error
+	// Confirm precedes every start of a QEMU that runs the guest. It may ask the other site.
+	Confirm(ctx context.Context, uuid string) error
+}
+
+// SetStartGate must precede Run. Without it, every guest may start.
+func (a *Manager) SetStartGate(gate StartGate) { a.gate = gate }
+
+// CheckHeld fails if the guest belongs to another site.
+func (g *Guest) CheckHeld() error {
+	if gate := g.host.guests.gate; gate != nil {
+		return gate.CheckHeld(g.ID)
+	}
+	return nil
+}
+
+// gateError is a refusal of the StartGate, which raises its own alarm.
+type gateError struct{ error }
+
+func (g *Guest) passGate(ctx context.Context) error {
+	if gate := g.host.guests.gate; gate != nil {
+		if err := gate.Confirm(ctx, g.ID); err != nil {
+			return gateError{err}
+		}
+	}
+	return nil
+}
+
+// MakeFinal returns nil once no failover can undo the stored state of an operation: the partner has it, or cannot take over.
+func (g *Guest) MakeFinal(ctx context.Context, op operation.Record) error {
+	if partner := g.State().Partner(); partner == "" || g.host.Peers.SyncWith(ctx, partner) != nil {
+		ctx, cancel := context.WithTimeout(ctx, 2*settleTimeout)
+		defer cancel()
+		if err := g.OutdatePeerReplica(ctx, g.host.Core); err != nil {
+			return fmt.Errorf("mark the replica of %s as outdated: %w", g.Name(), err)
+		}
+	}
+	if stored, _ := g.OwnedOperations().Find(op.Is); stored.Committed != op.Committed || !g.hasLease() {
+		return model.Errorf(model.Unreachable, "%s that this node still owns %s", g.nobodyConfirms(), g.Name())
+	}
+	return nil
+}

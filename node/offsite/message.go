@@ -1,0 +1,117 @@
+package offsite
+
+import (
+	"time"
+
+	"vmctl/node/model"
+	"vmctl/snapshot"
+)
+
+// Status is what a site says about one guest: first on a connection, then after each change, and as its heartbeat.
+type Status struct {
+	Site      string `msgpack:"site"` // the sender's ID
+	Tenure    Tenure `msgpack:"tenure"`
+	Stage     Stage  `msgpack:"stage"`
+	Name      string `msgpack:"name,omitempty"`
+	IsRunning bool   `msgpack:"running,omitempty"` // the guest runs, or is about to
+	// Newest is the last point that has arrived whole, and Incomplete the one that has arrived in part.
+	Newest     string `msgpack:"newest,omitempty"`
+	Incomplete string `msgpack:"incomplete,omitempty"`
+	Problem    string `msgpack:"problem,omitempty"`
+	// Declined is the ID of the last MoveRequest that has failed, and Reason says why.
+	Declined string       `msgpack:"declined,omitempty"`
+	Reason   *model.Error `msgpack:"reason,omitempty"`
+
+	// Only the dialing site sets these. An RPO of 0 means that it has ended the replication.
+	RPO     time.Duration `msgpack:"rpo,omitempty"`
+	Rate    int64         `msgpack:"rate,omitempty"` // bytes per second
+	Request MoveRequest   `msgpack:"request,omitempty"`
+}
+
+// MoveRequest asks the holder to hand the guest over.
+type MoveRequest struct {
+	ID          string        `msgpack:"id"`
+	Name        string        `msgpack:"name,omitempty"`
+	StopTimeout time.Duration `msgpack:"stop_timeout,omitempty"`
+}
+
+// Offer begins the transfer of a point.
+type Offer struct {
+	Manifest snapshot.Manifest `msgpack:"manifest"`
+	Age      time.Duration     `msgpack:"age"` // a duration, because the sites' clocks may differ
+	// Move is set before a handover. The receiver then also says whether it could run the guest.
+	Move *MoveRequest `msgpack:"move,omitempty"`
+}
+
+// position is a place in a manifest's parts.
+type position struct {
+	Part   int   `msgpack:"part" json:"part"`
+	Offset int64 `msgpack:"offset" json:"offset"`
+}
+
+// demand answers an Offer.
+type demand struct {
+	IsStored bool     `msgpack:"stored,omitempty"`
+	From     position `msgpack:"from"`
+	// Base has the parts that the edits apply to. From the position on, they equal those of Origin, which the sender may have.
+	Base   []snapshot.Part `msgpack:"base"`
+	Origin []snapshot.Part `msgpack:"origin"`
+}
+
+// ReadRequest asks for a range of a point's disk.
+type ReadRequest struct {
+	Point  string `msgpack:"point"`
+	Disk   string `msgpack:"disk"`
+	Offset int64  `msgpack:"offset"`
+	Length int    `msgpack:"length"`
+}
+
+// MaxRead limits ReadRequest.Length.
+const MaxRead = 256 << 10
+
+// Listing describes the guests that a site knows from the other, or the points of one guest.
+type Listing struct {
+	Guests map[string]string `msgpack:"guests,omitempty"` // names by UUID
+	Points []Summary         `msgpack:"points,omitempty"`
+}
+
+// Summary describes a point.
+type Summary struct {
+	ID    string          `msgpack:"id"`
+	Age   time.Duration   `msgpack:"age"`
+	Bytes int64           `msgpack:"bytes"`
+	Added int64           `msgpack:"added"`
+	Disks []snapshot.Disk `msgpack:"disks"`
+}
+
+type kind uint8
+
+// A site has at most one request outstanding. Within a transfer, edits get no reply.
+const (
+	kindStatus kind = iota
+	kindReply
+	kindOffer
+	kindAsk // for digests
+	kindEdit
+	kindEnd
+	kindList
+	kindRead
+)
+
+// message is the only thing on the wire. Its kind says which fields are set.
+type message struct {
+	Kind    kind         `msgpack:"k"`
+	Part    int          `msgpack:"p,omitempty"`
+	Start   int64        `msgpack:"s,omitempty"`
+	Length  int64        `msgpack:"n,omitempty"`
+	Data    []byte       `msgpack:"d,omitempty"`
+	Level   int          `msgpack:"level,omitempty"`
+	Indexes []int64      `msgpack:"indexes,omitempty"`
+	Digests [][]byte     `msgpack:"digests,omitempty"`
+	Status  *Status      `msgpack:"status,omitempty"`
+	Offer   *Offer       `msgpack:"offer,omitempty"`
+	Demand  *demand      `msgpack:"demand,omitempty"`
+	Read    *ReadRequest `msgpack:"read,omitempty"`
+	Listing *Listing     `msgpack:"listing,omitempty"`
+	Error   *model.Error `msgpack:"error,omitempty"`
+}

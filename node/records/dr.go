@@ -1,0 +1,41 @@
+package records
+
+import "time"
+
+// KindDRClaim is the kind of the shared settings that say which site holds a guest.
+const KindDRClaim = "dr-claim"
+
+// DRSite is a site that this one dials, to replicate guests there.
+type DRSite struct {
+	ID    string   `msgpack:"id"` // identifies this site there
+	Token string   `msgpack:"token"`
+	Hosts []DRHost `msgpack:"hosts"`
+}
+
+// DRHost is a web console of a DRSite.
+type DRHost struct {
+	URL string `msgpack:"url"`
+	Pin string `msgpack:"pin,omitempty"` // empty if the system's CAs vouch for it
+}
+
+// DRSource is a site whose recovery points this one accepts.
+type DRSource struct {
+	TokenHash string `msgpack:"token_hash"`
+	Node      string `msgpack:"node"` // that has the points
+	Pool      string `msgpack:"pool"`
+	Limit     int64  `msgpack:"limit,omitempty"` // in bytes
+	KeepDays  int    `msgpack:"keep_days"`
+	// Networks and Pools map the source's names to this site's.
+	Networks map[string]string `msgpack:"networks,omitempty"`
+	Pools    map[string]string `msgpack:"pools,omitempty"`
+}
+
+// DRGuest says how a guest is replicated to a DRSite. It is stored under the guest's UUID, and outlives the guest.
+type DRGuest struct {
+	RPO                 time.Duration `msgpack:"rpo"`
+	Rate                int64         `msgpack:"rate,omitempty"` // bytes per second
+	StartsIfUnreachable bool          `msgpack:"starts_if_unreachable,omitempty"`
+	// Networks and Pools map the other site's names to this site's, for a guest that this site has never had.
+	Networks map[string]string `msgpack:"networks,omitempty"`
+	Pools    map[string]string `msgpack:"pools,omitempty"`
+}

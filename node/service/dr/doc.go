@@ -1,0 +1,12 @@
+// Package dr replicates guests to another site, and starts them there. Package offsite has the protocol and the decisions.
+//
+// The site that has run `dr site add` always dials, and the one that has run `dr accept` answers. Either can hold a guest, and the
+// holder sends. At each site one node is responsible for a guest, and runs its worker. A command stores a claim or an operation,
+// and the worker carries it out, so that a crash leaves nothing half done.
+//
+// Invariants:
+//   - A site tells the other of a handover only when none of its own nodes can start the guest any more.
+//   - A site answers whether it has promoted a guest, and promotes one, under the same lock.
+//   - A former guest is removed only after the stage Released, at which its data is in a point or a snapshot.
+//   - The other site affects no guest that this site has not held on its behalf.
+package dr

@@ -1,0 +1,210 @@
+package dr
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/offsite"
+	"vmctl/node/records"
+	"vmctl/node/service"
+)
+
+// Enable implements api.DisasterRecovery.
+func (s *Service) Enable(ctx context.Context, guestName string, o api.DREnableOptions) (api.DRGuest, error) {
+	g, err := s.OwnedGuest(guestName)
+	if err != nil {
+		return api.DRGuest{}, err
+	}
+	attempt := "replicate " + g.Name()
+	st, err := s.standingOf(g.ID)
+	if err != nil {
+		return api.DRGuest{}, err
+	}
+	isNew, formerSite := st.enabled == nil, st.claim.Site
+	settings, err := applyOptions(st.enabled, o)
+	if err == nil {
+		st, err = s.withChosenSite(st, o.Site)
+	}
+	if err == nil && st.progress != nil && st.claim.Site != formerSite {
+		err = api.Errorf(api.Conflict, "it is replicated with site %s", formerSite).WithHint("A guest has one other site. First run `vmctl dr disable %s`.", g.Name())
+	}
+	if err = cmp.Or(err, s.checkAllUpgraded(attempt), s.Peers.CheckSettingsWritable(ctx)); err != nil {
+		return api.DRGuest{}, service.Prefixed(attempt, err)
+	}
+	w := s.workerOf(g.ID)
+	if isNew {
+		err = w.claimAtHome(ctx, st)
+	}
+	if err == nil {
+		err = s.enable(g.ID, g.Name(), settings)
+	}
+	if err == nil {
+		st, err = s.standingOf(g.ID)
+	}
+	if err != nil {
+		return api.DRGuest{}, service.Prefixed(attempt, err)
+	}
+	w.update(func(now *workerState) { now.isPointWanted = true })
+	s.Journal.Record(events.Info, "dr-enabled", g.Name(), fmt.Sprintf("%s is replicated with site %s, with an RPO of %v", g.Name(), st.claim.Site, settings.RPO))
+	s.Peers.SyncAll(ctx) // a failover right after this command must know whether the guest was running
+	return s.viewGuest(st), nil
+}
+
+// applyOptions returns a guest's settings after a change. What the options omit stays.
+func applyOptions(current *records.DRGuest, o api.DREnableOptions) (next records.DRGuest, _ error) {
+	if next.RPO = api.DefaultRPO; current != nil {
+		next = *current
+	}
+	if o.RPOSeconds != 0 {
+		next.RPO = service.Seconds(o.RPOSeconds)
+	}
+	if o.Rate != nil {
+		next.Rate = *o.Rate
+	}
+	if o.IfUnreachable != "" {
+		next.StartsIfUnreachable = o.IfUnreachable == api.DRStart
+	}
+	return next, o.Check()
+}
+
+// withChosenSite defaults to the guest's present site, and then to the only one.
+func (s *Service) withChosenSite(st standing, name string) (standing, error) {
+	sites, err := s.sites.All()
+	if name == "" && st.enabled != nil {
+		name = st.claim.Site
+	} else if name == "" && len(sites) == 1 {
+		name = slices.Collect(maps.Keys(sites))[0]
+	}
+	if _, exists := sites[name]; err != nil || !exists {
+		if err == nil && name == "" {
+			err = api.Errorf(api.Usage, "no site was named").WithHint("Add one with `vmctl dr site add`, and name it with --to.")
+		}
+		return st, cmp.Or(err, errNoSite(name))
+	}
+	return s.withSite(st, name)
+}
+
+// claimAtHome begins a tenure of this site for a guest that it already has, unless the other site runs the guest. Any earlier
+// installation of this site then stops the guest.
+func (w *worker) claimAtHome(ctx context.Context, st standing) error {
+	if st.claim.IsFenced() {
+		return nil // only the way back is switched on
+	}
+	mine := w.status(st, w.state())
+	mine.Tenure, mine.Stage = offsite.Tenure{}, offsite.Known
+	session, err := w.dial(ctx, st.claim.Site, *st.site, api.DRAsk, w.id, mine)
+	if err != nil {
+		return err
+	}
+	defer session.Close()
+	theirs := session.Theirs().Tenure
+	if theirs.Holder == offsite.Acceptor && theirs.Generation > st.claim.Tenure.Generation {
+		return api.Errorf(api.Unsafe, "site %s has promoted it", st.claim.Site).
+			WithHint("Stop it here. `vmctl dr move %s --from %s` keeps these disks as a snapshot, and brings that site's back.", st.guest.Name(), st.claim.Site)
+	}
+	return w.claimOwnDisks(st, theirs.Generation)
+}
+
+// claimOwnDisks makes this site's guest, as it is, the one that may run.
+func (w *worker) claimOwnDisks(st standing, after uint64) error {
+	w.claimMu.Lock()
+	defer w.claimMu.Unlock()
+	now, err := w.standingOf(w.id)
+	if err != nil {
+		return err
+	}
+	generation := offsite.NextGeneration(max(after, now.claim.Tenure.Generation), st.self())
+	return w.storeClaim(w.id, st.claim.Next(offsite.Tenure{Generation: generation, Holder: st.self()}, true).At(offsite.Held))
+}
+
+func (s *Service) enable(id, name string, settings records.DRGuest) error {
+	defer signal(s.changed)
+	if err := s.updateProgress(id, func(p *progress) { p.Name, p.RPO = plain(name), settings.RPO }); err != nil {
+		return err
+	}
+	return s.enabled.Set(id, &settings)
+}
+
+// Disable implements api.DisasterRecovery.
+func (s *Service) Disable(ctx context.Context, guestName, site string, o api.DRDisableOptions) error {
+	st, err := s.find(guestName, site)
+	if err != nil {
+		return err
+	}
+	w, name := s.workerOf(st.id), st.name()
+	switch {
+	case st.claim.IsOwn && st.claim.Stage < offsite.Held:
+		err = api.Errorf(api.Conflict, "this site is taking it over")
+	case st.source != nil:
+		err = w.forget(ctx, st, o)
+	default:
+		err = w.disableAtHome(ctx, st, o)
+	}
+	if err == nil {
+		s.progressMu.Lock()
+		defer s.progressMu.Unlock()
+		err = s.progress.Set(st.id, nil)
+	}
+	if err != nil {
+		return service.Prefixed("end the replication of "+name, err)
+	}
+	s.Journal.Record(events.Warning, "dr-disabled", name, fmt.Sprintf("%s is no longer replicated with site %s", name, st.claim.Site))
+	return nil
+}
+
+// disableAtHome asks first, because a guest without replication starts without asking.
+func (w *worker) disableAtHome(ctx context.Context, st standing, o api.DRDisableOptions) error {
+	if o.DeletePoints {
+		return api.Errorf(api.Usage, "only site %s can delete the points that it has", st.claim.Site)
+	}
+	without := st
+	without.enabled = nil
+	st, err := w.ask(ctx, without)
+	switch {
+	case err != nil && !o.Force:
+		return api.Errorf(api.Unsafe, "it may have been promoted: %s", api.AsError(err).Message).WithHint("If you know that it has not, add --force.")
+	case st.claim.IsFenced() && st.guest != nil && o.Force:
+		if err := w.claimOwnDisks(st, 0); err != nil {
+			return err
+		}
+	}
+	if err := w.enabled.Set(w.id, nil); err != nil {
+		return err
+	}
+	w.endSession()
+	if st, err = w.standingOf(w.id); err == nil && st.claim.IsHeld() {
+		_, _ = w.ask(ctx, st) // the session may have spoken last
+	}
+	return nil
+}
+
+// forget ends the accepting site's part. Its claim stays, so that a former holder still learns of a promotion.
+func (w *worker) forget(ctx context.Context, st standing, o api.DRDisableOptions) error {
+	if now := w.state(); now.session != nil {
+		return api.Errorf(api.Conflict, "site %s still replicates it", st.claim.Site).WithHint("Run `vmctl dr disable` there first.")
+	}
+	if !o.DeletePoints {
+		return api.Errorf(api.Unsafe, "that deletes its recovery points").WithHint("Add --delete-points.")
+	}
+	w.receiving.Lock()
+	defer w.receiving.Unlock()
+	inbox, err := w.inboxOf(ctx, st)
+	if err != nil {
+		return err
+	}
+	list, err := inbox.Store.ListOfGuest(ctx, w.id)
+	if slices.ContainsFunc(list, w.isInUse) {
+		return api.Errorf(api.Conflict, "a guest is reading from one of its points")
+	}
+	for _, point := range list {
+		err = errors.Join(err, inbox.Store.Remove(ctx, point.Key))
+	}
+	w.inboxes.noteGarbage(st.claim.Site, true, true)
+	return err
+}

@@ -1,0 +1,163 @@
+package dr
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/cluster"
+	"vmctl/node/events"
+	"vmctl/vm/boottime"
+)
+
+const (
+	// runningMemory is how long after it has seen a guest run a node starts it without asking. A failover thus needs no line.
+	runningMemory = 10 * time.Minute
+	// permitLifetime limits a permit to the start for which it was given.
+	permitLifetime = 2 * time.Minute
+	askInterval    = 3 * time.Second
+)
+
+// clearances holds why guests may start without asking the other site. A restarted agent knows none.
+type clearances struct {
+	mu      sync.Mutex
+	byGuest map[string]clearance
+	running []string // the replicated guests that this node has last advertised
+}
+
+type clearance struct {
+	seenUntil, permitUntil, askedAt time.Duration // of the boot clock
+	refusal                         error         // the result of asking
+}
+
+func uptime() time.Duration { return time.Duration(boottime.NowNS()) }
+
+func (c *clearances) update(id string, change func(*clearance)) clearance {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.byGuest == nil {
+		c.byGuest = map[string]clearance{}
+	}
+	next := c.byGuest[id]
+	change(&next)
+	c.byGuest[id] = next
+	return next
+}
+
+func (c *clearances) of(id string) clearance { return c.update(id, func(*clearance) {}) }
+
+// permit lets a guest's next start pass.
+func (c *clearances) permit(id string) {
+	c.update(id, func(c *clearance) { c.permitUntil = uptime() + permitLifetime })
+}
+
+func (c *clearances) pass(id string) {
+	c.update(id, func(c *clearance) { *c = clearance{seenUntil: uptime() + runningMemory} })
+}
+
+// runningHere returns the guests that run on this node and must ask before a cold start.
+func (s *Service) runningHere() (ids []string) {
+	enabled, _ := s.enabled.All() // without them, the other nodes ask
+	for id := range enabled {
+		if g := s.Guests.Get(id); g != nil && g.IsRunning() && g.ShouldRun() {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+// Advertise tells the other nodes which guests they have seen running.
+func (s *Service) Advertise(info *cluster.NodeInfo) {
+	info.ReplicatesToSites, info.RunningReplicated = true, s.runningHere()
+}
+
+func (s *Service) observeRunning(all []standing) {
+	running := s.runningHere()
+	for _, st := range all {
+		if st.guest == nil || st.enabled == nil {
+			continue
+		}
+		isSeen := slices.Contains(running, st.id) || s.isRunningElsewhere(st.id)
+		s.clearances.update(st.id, func(c *clearance) {
+			if !st.guest.ShouldRun() { // the other site may promote a stopped guest at once
+				c.seenUntil, c.refusal = 0, nil
+			} else if isSeen {
+				c.seenUntil, c.refusal = uptime()+runningMemory, nil
+			}
+		})
+	}
+	if !slices.Equal(running, s.clearances.running) {
+		s.clearances.running = running
+		s.Peers.TriggerSync()
+	}
+}
+
+func (s *Service) isRunningElsewhere(id string) bool {
+	return slices.ContainsFunc(s.Peers.Reachable(), func(node string) bool { return slices.Contains(s.Peers.Info(node).RunningReplicated, id) })
+}
+
+// CheckHeld implements guest.StartGate.
+func (s *Service) CheckHeld(id string) error {
+	st, err := s.standingOf(id)
+	if err != nil || !st.claim.IsFenced() {
+		return err
+	}
+	return api.Errorf(api.Unsafe, "start %s: it has gone to site %s, and would run twice", st.name(), st.claim.Site).
+		WithHint("Bring it back with `vmctl dr move %s --from %s`. If that site is lost, see `vmctl dr promote --help`.", st.name(), st.claim.Site)
+}
+
+// Confirm implements guest.StartGate.
+func (s *Service) Confirm(ctx context.Context, id string) error {
+	st, err := s.standingOf(id)
+	if err != nil || st.claim.IsFenced() || st.enabled == nil {
+		return s.CheckHeld(id)
+	}
+	c, now := s.clearances.of(id), uptime()
+	switch {
+	case now < c.permitUntil:
+		s.clearances.pass(id)
+		return nil
+	case now < c.seenUntil || s.isRunningElsewhere(id):
+		return nil
+	case c.refusal != nil && now < c.askedAt+askInterval:
+		return c.refusal
+	}
+	_, err = s.workerOf(id).ask(ctx, st)
+	if fenced := s.CheckHeld(id); fenced != nil || ctx.Err() != nil {
+		return cmp.Or(fenced, ctx.Err())
+	}
+	if err != nil && !st.enabled.StartsIfUnreachable {
+		refusal := api.Errorf(api.Unsafe, "start %s: site %s has not confirmed that it does not run there: %s. "+
+			"If you know that it does not, use `vmctl vm start %[1]s --confirm-not-promoted`", st.name(), st.claim.Site, api.AsError(err).Message)
+		return s.clearances.update(id, func(c *clearance) { c.refusal, c.askedAt = refusal, uptime() }).refusal
+	}
+	if err != nil {
+		text := fmt.Sprintf("%s starts although site %s has not confirmed that it does not run there: %s", st.name(), st.claim.Site, describe(err))
+		s.Journal.Record(events.Warning, "dr-unconfirmed", st.name(), text)
+	}
+	s.clearances.pass(id)
+	return nil
+}
+
+// ConfirmNotPromoted implements api.DisasterRecovery.
+func (s *Service) ConfirmNotPromoted(ctx context.Context, guestName string) error {
+	g, err := s.OwnedGuest(guestName)
+	if err != nil {
+		return err
+	}
+	if st, err := s.standingOf(g.ID); err == nil && st.enabled != nil {
+		limited, cancel := context.WithTimeout(ctx, connectTimeout/2)
+		defer cancel()
+		_, _ = s.workerOf(g.ID).ask(limited, st) // an answer outranks the user's belief
+	}
+	if err := s.CheckHeld(g.ID); err != nil {
+		return err
+	}
+	s.clearances.permit(g.ID)
+	return nil
+}

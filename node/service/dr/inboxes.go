@@ -1,0 +1,215 @@
+package dr
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/offsite"
+	"vmctl/node/records"
+	"vmctl/node/task"
+	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
+	"vmctl/store/durable"
+	"vmctl/vm/disk"
+)
+
+// storePrefix begins the names under which guests read from recovery points. No backup target can have such a name.
+const storePrefix = "dr:"
+
+func storeName(site string) string { return storePrefix + site }
+
+const (
+	maintenanceInterval = 10 * time.Second
+	// pruneInterval batches the search for unreferenced data, which reads all hash trees.
+	pruneInterval = time.Hour
+	scrubInterval = 7 * 24 * time.Hour
+	// scrubStamp is a file in a source's repository whose time is that of the last scrub.
+	scrubStamp = "scrubbed"
+)
+
+// inboxes is this node's state of the sources' repositories.
+type inboxes struct {
+	mu   sync.Mutex
+	open map[string]*inbox // by source
+	pins map[string]int    // by point
+}
+
+type inbox struct {
+	dir        string
+	limit      int64
+	store      *snapshot.Store
+	quota      *repository.QuotaBackend
+	pruned     time.Time
+	hasGarbage bool
+	isFull     bool
+}
+
+func (in *inboxes) pin(point string) (unpin func()) {
+	add := func(n int) {
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		if in.pins == nil {
+			in.pins = map[string]int{}
+		}
+		if in.pins[point] += n; in.pins[point] == 0 {
+			delete(in.pins, point)
+		}
+	}
+	add(1)
+	return sync.OnceFunc(func() { add(-1) })
+}
+
+func (in *inboxes) isPinned(point string) bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	return in.pins[point] > 0
+}
+
+// noteGarbage schedules a prune, which comes at once if isUrgent is set.
+func (in *inboxes) noteGarbage(source string, hasGarbage, isUrgent bool) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if box := in.open[source]; box != nil {
+		box.hasGarbage, box.isFull = box.hasGarbage || hasGarbage, box.isFull || isUrgent
+	}
+}
+
+func (in *inboxes) beginPrune(box *inbox) (isDue bool) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if isDue = box.isFull || box.hasGarbage && time.Since(box.pruned) > pruneInterval; isDue {
+		box.hasGarbage, box.isFull, box.pruned = false, false, time.Now()
+	}
+	return isDue
+}
+
+// OpenStore opens the store with a name that storeName has returned. It returns nil for any other name.
+func (s *Service) OpenStore(ctx context.Context, name string) (*snapshot.Store, error) {
+	site, isOurs := strings.CutPrefix(name, storePrefix)
+	if !isOurs {
+		return nil, nil
+	}
+	source, err := s.sources.Get(site)
+	if err != nil {
+		return nil, err
+	} else if source == nil {
+		return s.Snapshots.Local.Open(ctx)
+	}
+	box, err := s.openInbox(ctx, site, *source, false)
+	if err != nil {
+		return nil, err
+	}
+	return box.store, nil
+}
+
+// openInbox opens a source's repository. Only `dr accept` creates one, because an unmounted disk looks empty.
+func (s *Service) openInbox(ctx context.Context, name string, source records.DRSource, mayCreate bool) (*inbox, error) {
+	if source.Node != s.Node {
+		return nil, api.Errorf(api.Conflict, "the recovery points of site %s are on node %s", name, source.Node)
+	}
+	poolDir, err := s.Pools.Dir(ctx, source.Pool)
+	if err != nil {
+		return nil, err
+	}
+	poolDir = cmp.Or(poolDir, s.StateDir)
+	dir := filepath.Join(poolDir, "dr", name)
+	s.inboxes.mu.Lock()
+	box := s.inboxes.open[name]
+	s.inboxes.mu.Unlock()
+	if box != nil && box.dir == dir && box.limit == source.Limit && !mayCreate {
+		return box, nil
+	}
+	_, total, err := disk.FileSystemSpace(poolDir)
+	if err != nil {
+		return nil, err
+	}
+	directory := &repository.DirectoryBackend{Path: dir, ReservedFreeBytes: snapshot.ReservedFreeBytes(total)}
+	box = &inbox{dir: dir, limit: source.Limit, hasGarbage: true, quota: repository.NewQuotaBackend(directory, cmp.Or(source.Limit, total))}
+	options := repository.Options{HighCompression: true, LockOwnerID: "dr"}
+	opened, err := repository.Open(ctx, box.quota, options)
+	if errors.Is(err, repository.ErrUnreachable) && mayCreate {
+		files := durable.FileSystem{}
+		if err = cmp.Or(files.MakeDir(filepath.Dir(dir)), files.MakeDir(dir)); err == nil {
+			opened, err = repository.Init(ctx, box.quota, options)
+		}
+	}
+	if err != nil {
+		return nil, api.Errorf(api.Failed, "open the recovery points of site %s: %v", name, err).
+			WithHint("If they are lost for good, `vmctl dr accept %s` on node %s begins anew.", name, s.Node)
+	}
+	box.store = snapshot.NewStore(opened)
+	s.inboxes.mu.Lock()
+	defer s.inboxes.mu.Unlock()
+	if s.inboxes.open == nil {
+		s.inboxes.open = map[string]*inbox{}
+	}
+	s.inboxes.open[name] = box
+	return box, nil
+}
+
+// maintain frees the space of removed points and finds damaged ones, until ctx is done.
+func (s *Service) maintain(ctx context.Context) {
+	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, maintenanceInterval, func() { s.removeStalePoints(ctx) }) })()
+	task.Every(ctx, maintenanceInterval, func() {
+		sources, _ := s.sources.All() // Run reports an error
+		for name, source := range sources {
+			box, err := s.openInbox(ctx, name, source, false)
+			if err != nil {
+				continue // another node's, or the next point reports it
+			}
+			if s.inboxes.beginPrune(box) {
+				_, err = box.store.Prune(ctx)
+			}
+			if err = errors.Join(err, s.scrubIfDue(ctx, name, box)); err != nil && ctx.Err() == nil {
+				s.Journal.RecordThrottled(events.Warning, "dr-damaged", "", fmt.Sprintf("cannot maintain the recovery points of site %s: %s", name, describe(err)))
+			}
+		}
+	})
+}
+
+// scrubIfDue reads all of a repository once a week. The next point then fetches the damaged blocks again.
+func (s *Service) scrubIfDue(ctx context.Context, source string, box *inbox) error {
+	stamp := filepath.Join(box.dir, scrubStamp)
+	info, err := os.Stat(stamp)
+	if err == nil && time.Since(info.ModTime()).Abs() < scrubInterval {
+		return nil
+	}
+	if err == nil {
+		broken, err := box.store.Scrub(ctx)
+		if err != nil {
+			return err
+		}
+		if len(broken) > 0 {
+			text := fmt.Sprintf("%d disks in recovery points of site %s are damaged; new points are complete again. Check the drive of %s",
+				len(broken), source, box.dir)
+			s.Journal.Record(events.Alarm, "dr-damaged", "", text)
+		}
+	}
+	return os.WriteFile(stamp, nil, 0o600)
+}
+
+// removeStalePoints frees this node's store of the points of guests that have left it, or are no longer replicated.
+func (s *Service) removeStalePoints(ctx context.Context) {
+	all, _ := s.standings() // Run reports an error
+	for _, st := range all {
+		isSettled := st.claim.Stage == offsite.Released || st.claim.Stage == offsite.Held
+		isHere := s.responsibleNode(st) == s.Node
+		isNeeded := isHere && st.isReplicating() && (st.claim.IsHeld() && st.guest != nil || !st.claim.IsOwn && st.site != nil)
+		if w := s.workerOf(st.id); isSettled && !isNeeded && s.Snapshots.Local.Exists() {
+			var last string // a guest may return before its new owner has sent a point
+			if st.progress != nil && (st.source == nil || st.claim.IsHeld()) && (st.guest != nil || !st.claim.IsHeld()) {
+				last = st.progress.Point
+			}
+			w.removeLocalPoints(ctx, last)
+		}
+	}
+}

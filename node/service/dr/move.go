@@ -1,0 +1,336 @@
+package dr
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/google/uuid"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/offsite"
+	"vmctl/node/operation"
+	"vmctl/node/records"
+	"vmctl/node/service"
+	"vmctl/node/service/snapshots"
+	"vmctl/node/task"
+	"vmctl/snapshot"
+	"vmctl/vm/wait"
+)
+
+const (
+	// The guest is shut down after a point that took less than shortRound, or after maxRounds.
+	shortRound = 10 * time.Second
+	maxRounds  = 6
+	// linePatience is how long a move waits for a line that is down, or for a guest that is busy.
+	linePatience = time.Minute
+	// arrivalTimeout limits how long the command waits for the other site to start the guest.
+	arrivalTimeout = 5 * time.Minute
+)
+
+// Move implements api.DisasterRecovery.
+func (s *Service) Move(ctx context.Context, guestName, site string, o api.DRMoveOptions, onProgress func(api.DRProgress)) (work api.DRProgress, _ error) {
+	st, err := s.find(guestName, site)
+	if err != nil && o.Here && api.AsError(err).Code == api.NotFound {
+		st, err = s.discover(ctx, guestName, site)
+	}
+	if err != nil {
+		return work, err
+	}
+	w, attempt := s.workerOf(st.id), "move "+st.name()
+	if node := s.responsibleNode(st); node != s.Node {
+		return work, api.Errorf(api.Conflict, "%s: node %s has become responsible for it", attempt, node).WithHint("Try again.")
+	}
+	request := offsite.MoveRequest{ID: rand.Text(), Name: o.As, StopTimeout: service.Seconds(o.StopTimeoutSeconds)}
+	work.VM = st.name()
+	report := func(phase api.DRPhase, sent int64) { work.Phase, work.SentBytes = phase, sent; onProgress(work) }
+	switch {
+	case st.claim.IsOwn == o.Here && st.claim.Tenure.HandoverPoint != "": // an earlier command has got this far
+	case st.claim.IsOwn == o.Here:
+		return work, api.Errorf(api.Conflict, "%s: that site already has it", attempt).WithHint("See `vmctl dr status`.")
+	case !st.isReplicating():
+		return work, api.Errorf(api.Conflict, "%s: it is not replicated", attempt).WithHint("Run `vmctl dr enable %s --to %s` first.", st.name(), st.claim.Site)
+	case o.Here:
+		err = w.requestMove(ctx, st, request, o, report)
+	default:
+		select {
+		case w.sending <- struct{}{}:
+			work.Warnings, err = w.handOver(ctx, request, report)
+			<-w.sending
+		case <-ctx.Done():
+			err = context.Cause(ctx)
+		}
+	}
+	if err == nil {
+		st, err = s.standingOf(st.id)
+	}
+	if err != nil {
+		return work, service.Prefixed(attempt, fromSite(st.claim.Site, err))
+	}
+	report(api.DRStarting, work.SentBytes)
+	ctx, cancel := context.WithTimeoutCause(ctx, arrivalTimeout, api.Errorf(api.Unreachable, "%s: it is handed over, but has not started yet", attempt).
+		WithHint("The move continues; see `vmctl dr status`. If the other site is lost, use `vmctl dr promote`."))
+	defer cancel()
+	if err := w.awaitTakeover(ctx, st.claim.Tenure); err != nil {
+		return work, err
+	}
+	if work.Phase = api.DRDone; o.Here {
+		work.Warnings = w.state().warnings
+	}
+	return work, nil
+}
+
+// discover makes a site that was rebuilt know a guest that the other site holds.
+func (s *Service) discover(ctx context.Context, guestName, site string) (standing, error) {
+	st, err := s.withSite(standing{}, site)
+	if err != nil || st.site == nil {
+		return st, cmp.Or(err, errNoSite(site))
+	}
+	listing, err := s.listWherever(ctx, st)
+	for id, name := range listing.Guests {
+		if (name == guestName || id == guestName) && uuid.Validate(id) == nil {
+			if st.id != "" {
+				return st, api.Errorf(api.Conflict, "site %s has several guests named %s", site, guestName).WithHint("Give its UUID.")
+			}
+			st.id = id
+		}
+	}
+	if st.id == "" {
+		return st, cmp.Or(err, error(api.Errorf(api.NotFound, "site %s has no guest named %.70q from this site", site, guestName)))
+	}
+	if err := s.checkAllUpgraded("move " + guestName); err != nil {
+		return st, err
+	}
+	if st, err = s.workerOf(st.id).ask(ctx, st); err != nil {
+		return st, err
+	}
+	if st.claim.Tenure.Holder != offsite.Acceptor {
+		return st, api.Errorf(api.Conflict, "site %s has only recovery points of %s", site, guestName).WithHint("First run `vmctl dr promote %s` there.", guestName)
+	}
+	if err := s.enable(st.id, listing.Guests[st.id], records.DRGuest{RPO: api.DefaultRPO}); err != nil {
+		return st, err
+	}
+	return s.standingOf(st.id)
+}
+
+// requestMove asks the holder to hand the guest over, and waits until it has. The holder gives up if the request is withdrawn.
+func (w *worker) requestMove(ctx context.Context, st standing, request offsite.MoveRequest, o api.DRMoveOptions, report func(api.DRPhase, int64)) error {
+	if mapping := (offsite.Mapping{Networks: o.Networks, Pools: o.Pools}); len(o.Networks)+len(o.Pools) > 0 {
+		if st.enabled == nil {
+			return api.Errorf(api.Usage, "this site maps names with `vmctl dr accept %s --map`", st.claim.Site)
+		}
+		mapped := *st.enabled
+		mapped.Networks, mapped.Pools = o.Networks, o.Pools
+		if err := w.checkMapping(mapping); err != nil {
+			return err
+		}
+		if err := w.enabled.Set(w.id, &mapped); err != nil {
+			return err
+		}
+	}
+	w.update(func(now *workerState) { now.request = request })
+	defer w.update(func(now *workerState) { now.request = offsite.MoveRequest{} })
+	connectedAt := time.Now()
+	return w.until(ctx, func(st standing, now workerState) (bool, error) {
+		report(api.DRSending, 0)
+		switch {
+		case st.claim.IsOwn:
+			return true, nil
+		case now.theirs.Declined == request.ID && now.theirs.Reason != nil:
+			return true, offsite.Refusal{Reason: now.theirs.Reason}
+		case now.request.ID != request.ID:
+			return true, api.Errorf(api.Conflict, "another command has taken the move over")
+		case now.session != nil:
+			connectedAt = time.Now()
+		case time.Since(connectedAt) > linePatience:
+			return true, api.Errorf(api.Unreachable, "%s", cmp.Or(now.problem(), "site "+st.claim.Site+" is not connected")).
+				WithHint("If it has handed the guest over already, the move continues when it answers.")
+		}
+		return false, nil
+	})
+}
+
+// moveOnRequest hands the guest over because the other site has asked. The caller must hold w.sending.
+func (w *worker) moveOnRequest(ctx context.Context, request offsite.MoveRequest) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer task.Start(ctx, func(ctx context.Context) {
+		cancel(w.until(ctx, func(_ standing, now workerState) (bool, error) {
+			if now.session != nil && now.session.Theirs().Request.ID != request.ID {
+				return true, errors.New("the other site has withdrawn its request")
+			}
+			return false, nil
+		}))
+	})()
+	if _, err := w.handOver(ctx, request, func(api.DRPhase, int64) {}); err != nil {
+		if refusal, isTheirs := errors.AsType[offsite.Refusal](err); isTheirs {
+			err = refusal.Reason
+		}
+		w.decline(request.ID, err)
+	}
+}
+
+// handOver sends the guest's last state, and gives the guest up. The caller must hold w.sending.
+func (w *worker) handOver(ctx context.Context, request offsite.MoveRequest, report func(api.DRPhase, int64)) (warnings []string, _ error) {
+	st, err := w.standingOf(w.id)
+	if err != nil {
+		return nil, err
+	}
+	g, err := w.OwnedGuest(w.id)
+	if err != nil {
+		return nil, err
+	}
+	ctx, op, err := g.Admit(ctx, "hand over", operation.Record{
+		Kind: operation.MoveSite, Source: st.claim.Site, Name: request.Name, StopTimeout: request.StopTimeout,
+	})
+	if err != nil {
+		return nil, err
+	}
+	defer op.Leave()
+	for round := 1; ; round++ {
+		began := time.Now()
+		if _, err := w.sendPatiently(ctx, request, report); err != nil {
+			return nil, err
+		}
+		if time.Since(began) < shortRound || round == maxRounds {
+			break
+		}
+	}
+	if err := op.Claim(ctx, "hand over", operation.All); err != nil {
+		return nil, err
+	}
+	op.Plan(func(r *operation.Record) { r.Starts = g.ShouldRun() })
+	if err := op.Store(); err != nil {
+		return nil, err
+	}
+	warnings, err = w.commitMove(ctx, g, op, request, report)
+	stored, isStored := g.OwnedOperations().Find(op.Record().Is)
+	if !isStored || w.Guests.IsAgentStopping() {
+		return warnings, cmp.Or(err, error(api.Errorf(api.Conflict, "this node has lost the guest, whose new owner ends the move")))
+	}
+	if !stored.Committed { // the other site was told all along that the guest runs
+		w.clearances.permit(w.id)
+	}
+	_, failure := w.finishMove(operation.WithJob(w.lifetime, operation.JobOf(ctx)), g, stored)
+	if failure == nil || errors.Is(failure, guest.ErrGaveUp) {
+		op.End()
+	}
+	return warnings, cmp.Or(err, failure)
+}
+
+// commitMove shuts the guest down, and sends its last point. The write that names this point is the commit point.
+func (w *worker) commitMove(ctx context.Context, g *guest.Guest, op *guest.Operation, request offsite.MoveRequest, report func(api.DRPhase, int64),
+) (warnings []string, _ error) {
+	if g.ShouldRun() || g.IsRunning() {
+		report(api.DRStopping, 0)
+		v, err := w.Power.Act(ctx, w.id, api.Stop, api.LifecycleOptions{Bound: request.StopTimeout})
+		if warnings = v.Warnings; err != nil {
+			return warnings, err
+		}
+	}
+	w.outbox.unsent = ""
+	stoppedAt := time.Now()
+	point, err := w.sendPatiently(ctx, request, report)
+	if err != nil {
+		return warnings, err
+	}
+	if g.ShouldRun() || g.IsRunning() || point.Time.Before(stoppedAt) && !snapshots.IsUnchanged(g, point) {
+		return warnings, api.Errorf(api.Conflict, "it has changed after its last point").WithHint("Try again.")
+	}
+	st, err := w.standingOf(w.id)
+	if err != nil || !st.claim.IsHeld() {
+		return warnings, cmp.Or(err, error(api.Errorf(api.Conflict, "the other site has promoted it meanwhile")))
+	}
+	holder := w.outbox.receiver
+	op.Plan(func(r *operation.Record) {
+		r.Committed, r.Point, r.Holder, r.Generation = true, point.ID, holder, offsite.NextGeneration(st.claim.Tenure.Generation, holder)
+	})
+	return warnings, op.Store()
+}
+
+// sendPatiently sends a point for a move, across cuts of the line.
+func (w *worker) sendPatiently(ctx context.Context, request offsite.MoveRequest, report func(api.DRPhase, int64)) (point snapshot.Snapshot, _ error) {
+	var obstacle error
+	report(api.DRSending, 0)
+	for patientUntil := time.Now().Add(linePatience); time.Now().Before(patientUntil); {
+		st, err := w.standingOf(w.id)
+		now := w.state()
+		switch {
+		case err != nil:
+			return point, err
+		case !st.claim.IsHeld() || st.guest == nil || !st.guest.IsOwner():
+			return point, api.Errorf(api.Conflict, "this node has lost the guest")
+		case now.session == nil || now.session.Err() != nil:
+			obstacle = api.Errorf(api.Unreachable, "%s", cmp.Or(now.problems[ofLine], "site "+st.claim.Site+" is not connected"))
+		case now.session.Theirs().Stage != offsite.Released || !now.session.Theirs().Tenure.Is(st.claim.Tenure):
+			obstacle = api.Errorf(api.Conflict, "site %s is still saving the guest's former disks", st.claim.Site)
+		default:
+			var reportedAt time.Time
+			point, obstacle = w.sendPoint(ctx, st, now.session, &request, func(sent int64) {
+				if patientUntil = time.Now().Add(linePatience); time.Since(reportedAt) > tick/4 {
+					reportedAt = time.Now()
+					report(api.DRSending, sent)
+				}
+			})
+			if !errors.Is(obstacle, offsite.ErrDisconnected) && !errors.Is(obstacle, snapshots.ErrBusy) {
+				return point, obstacle
+			}
+		}
+		if !wait.Sleep(ctx, tick/10) {
+			return point, context.Cause(ctx)
+		}
+	}
+	return point, obstacle
+}
+
+// AddRecoverers has interrupted moves and tests ended.
+func (s *Service) AddRecoverers(r guest.Recoverers) {
+	r.OfGuest[operation.MoveSite] = guest.Recoverer{Recover: s.finishMove}
+	r.OfHost[operation.RecoveryTest] = guest.HostRecoverer{Recover: func(ctx context.Context, op operation.Record) (bool, error) {
+		return false, s.removeTestGuests(ctx, op)
+	}}
+}
+
+// finishMove tells the other site of a committed move, and starts the guest again after any other.
+func (s *Service) finishMove(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+	if !op.Committed {
+		return false, s.undoMove(ctx, g, op)
+	}
+	// A partner that did not know the commit point would undo the move after a failover, and its writes would be lost later.
+	if err := g.MakeFinal(ctx, op); err != nil {
+		return false, err
+	}
+	s.claimMu.Lock()
+	st, err := s.standingOf(g.ID)
+	if err == nil && st.claim.Tenure.Generation < op.Generation {
+		tenure := offsite.Tenure{Generation: op.Generation, Holder: op.Holder, HandoverPoint: op.Point, Starts: op.Starts, Name: op.Name}
+		if err = s.storeClaim(g.ID, st.claim.Next(tenure, false)); err == nil {
+			s.Journal.Record(events.Info, "dr-moved", g.Name(), fmt.Sprintf("%s was handed over to site %s", g.Name(), op.Source))
+		}
+	}
+	s.claimMu.Unlock()
+	s.Peers.SyncAll(ctx)
+	return true, err
+}
+
+func (s *Service) undoMove(ctx context.Context, g *guest.Guest, op operation.Record) (err error) {
+	if !op.Starts || g.ShouldRun() || s.CheckHeld(g.ID) != nil {
+		return nil
+	}
+	if g.IsRunning() { // it has been asked to shut down, and may do so at any moment
+		if _, err = s.Power.Act(ctx, g.ID, api.Stop, api.LifecycleOptions{Bound: op.StopTimeout}); err != nil && g.IsRunning() {
+			return err
+		}
+	}
+	g.LockStep()
+	defer g.UnlockStep()
+	if err = s.Power.StartGuest(ctx, g, true); err != nil && g.ShouldRun() { // it keeps trying, also if it must ask first
+		return fmt.Errorf("%w: %w", guest.ErrGaveUp, err)
+	}
+	return err
+}

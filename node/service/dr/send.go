@@ -1,0 +1,158 @@
+package dr
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"vmctl/node/offsite"
+	"vmctl/node/service/snapshots"
+	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
+)
+
+// pointsPerRPO leaves two thirds of the RPO for a point to be taken and sent, and for a cut of the line.
+const pointsPerRPO = 3
+
+// outbox is the holder's state between two points.
+type outbox struct {
+	nextAt    time.Time // of the next point
+	retryAt   time.Time // after a failure
+	unsent    string    // a point whose transfer was cut off
+	delivered string
+	receiver  string // the site that has acknowledged it
+	answered  string // the last MoveRequest
+}
+
+// sendPoints sends for as long as this site holds the guest. It takes a point only while the other site is connected, so that
+// a dead line costs nothing.
+func (w *worker) sendPoints(ctx context.Context) {
+	_ = w.until(ctx, func(st standing, now workerState) (bool, error) {
+		if now.session == nil || now.session.Err() != nil || !now.session.Theirs().Tenure.Is(st.claim.Tenure) {
+			return false, nil
+		}
+		select {
+		case w.sending <- struct{}{}:
+			defer func() { <-w.sending }()
+		default:
+			return false, nil
+		}
+		theirs, out := now.session.Theirs(), &w.outbox
+		if now.isPointWanted {
+			out.nextAt, out.retryAt = time.Time{}, time.Time{}
+			w.update(func(now *workerState) { now.isPointWanted = false })
+		}
+		isResuming := out.unsent != "" || theirs.Incomplete != "" && theirs.Incomplete != out.delivered
+		switch handover := st.claim.Tenure.HandoverPoint; {
+		case st.claim.IsHeld() && theirs.Request.ID != "" && theirs.Request.ID != out.answered:
+			out.answered = theirs.Request.ID
+			w.moveOnRequest(ctx, theirs.Request)
+		case time.Now().Before(out.retryAt):
+		case st.claim.IsHeld() && st.guest != nil && theirs.Stage == offsite.Released && st.rpo() > 0 && (isResuming || time.Now().After(out.nextAt)):
+			_, err := w.sendPoint(ctx, st, now.session, nil, nil)
+			w.concludeAttempt(ctx, st, err)
+		case !st.claim.IsOwn && handover != "" && theirs.Stage == offsite.Known && theirs.Newest != handover:
+			w.concludeAttempt(ctx, st, w.resend(ctx, st, now.session))
+			out.retryAt = time.Now().Add(offsite.Heartbeat)
+		case !st.claim.IsHeld():
+			w.report(ctx, ofSending, nil)
+		}
+		return false, nil
+	})
+}
+
+func (w *worker) concludeAttempt(ctx context.Context, st standing, err error) {
+	switch {
+	case errors.Is(err, offsite.ErrDisconnected):
+		return
+	case errors.Is(err, snapshots.ErrBusy):
+		w.outbox.retryAt = time.Now().Add(tick / 2)
+	case err != nil:
+		w.outbox.retryAt = time.Now().Add(min(st.rpo()/pointsPerRPO, time.Minute))
+	}
+	w.report(ctx, ofSending, fromSite(st.claim.Site, err))
+}
+
+// sendPoint completes the transfer that was cut off, or else sends a new point. The caller must hold w.sending.
+func (w *worker) sendPoint(ctx context.Context, st standing, session *offsite.Session, move *offsite.MoveRequest, onProgress func(int64),
+) (point snapshot.Snapshot, err error) {
+	store, own, err := w.ownPoints(ctx)
+	if err != nil {
+		return point, err
+	}
+	out, theirs := &w.outbox, session.Theirs()
+	wanted := cmp.Or(out.unsent, theirs.Incomplete)
+	taken := time.Now()
+	switch i := slices.IndexFunc(own, func(p snapshot.Snapshot) bool { return p.ID == wanted && p.ID != out.delivered }); {
+	case i >= 0:
+		point, taken = own[i], own[i].Time
+	case len(own) > 0 && snapshots.IsUnchanged(st.guest, own[len(own)-1]):
+		point, out.nextAt = own[len(own)-1], taken.Add(st.rpo()/pointsPerRPO)
+	default:
+		if len(own) > 0 {
+			point = own[len(own)-1]
+		}
+		if point, err = w.Snapshots.TakeRecoveryPoint(ctx, st.guest, point.ID); err != nil {
+			return point, fmt.Errorf("take a recovery point: %w", err)
+		}
+		out.nextAt, taken = taken.Add(st.rpo()/pointsPerRPO), point.Time
+		w.removeLocalPoints(ctx, point.ID, theirs.Newest)
+	}
+	before := session.SentBytes()
+	err = session.Send(ctx, offsite.Outgoing{Store: store, Point: point, Age: max(0, time.Since(taken)), Move: move, OnProgress: onProgress})
+	out.unsent = ""
+	switch {
+	case errors.Is(err, offsite.ErrDisconnected):
+		out.unsent = point.ID
+	case errors.Is(err, repository.ErrDamaged): // the next point reads the guest's disks again
+		_, failure := store.Scrub(ctx)
+		err = errors.Join(err, failure)
+		w.removeLocalPoints(ctx)
+	}
+	if err != nil {
+		return point, err
+	}
+	out.delivered, out.receiver = point.ID, theirs.Site
+	w.removeLocalPoints(ctx, point.ID)
+	return point, w.updateProgress(w.id, func(p *progress) { p.Point, p.Taken, p.SentBytes = point.ID, taken, session.SentBytes()-before })
+}
+
+// resend gives the point of a handover to a node of the other site that lacks it.
+func (w *worker) resend(ctx context.Context, st standing, session *offsite.Session) error {
+	store, points, err := w.pointsOf(ctx, st)
+	id := st.claim.Tenure.HandoverPoint
+	if i := slices.IndexFunc(points, func(p offsite.Point) bool { return p.ID == id }); i >= 0 {
+		return session.Send(ctx, offsite.Outgoing{Store: store, Point: points[i].Snapshot})
+	}
+	return cmp.Or(err, fmt.Errorf("site %s waits for point %s, which node %s lacks", st.claim.Site, id, w.Node))
+}
+
+// ownPoints returns the points that this node has taken of the guest, oldest first.
+func (w *worker) ownPoints(ctx context.Context) (*snapshot.Store, []snapshot.Snapshot, error) {
+	store, err := w.Snapshots.Local.Open(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	list, err := store.ListOfGuest(ctx, w.id)
+	return store, slices.DeleteFunc(list, func(p snapshot.Snapshot) bool { return !p.RecoveryPoint || p.Provenance != "" }), err
+}
+
+// removeLocalPoints removes the guest's points from this node's snapshot store, except those to keep and those in use.
+func (w *worker) removeLocalPoints(ctx context.Context, keep ...string) {
+	store, err := w.Snapshots.Local.Open(ctx)
+	var list []snapshot.Snapshot
+	if err == nil {
+		list, err = store.ListOfGuest(ctx, w.id)
+	}
+	for _, point := range list {
+		if point.RecoveryPoint && !slices.Contains(keep, point.ID) && !w.isInUse(point) {
+			err = errors.Join(err, w.Snapshots.RemoveRecoveryPoint(ctx, point))
+		}
+	}
+	if err != nil && ctx.Err() == nil {
+		w.Log.Warn("cannot remove old recovery points", "guest", w.id, "error", err)
+	}
+}
