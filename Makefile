@@ -193,7 +193,7 @@ e2e-long:
 	@packaging/testenv/parts.sh run $(E2E_PARTS)
 
 e2e-long-%: PACKAGES += gnupg apt-utils createrepo-c systemd-container qemu-user-static qemu-block-extra ceph-common ceph-mon ceph-osd
-e2e-long-%: PACKAGES += fscrypt strace
+e2e-long-%: PACKAGES += fscrypt strace postgresql-client
 e2e-long-%: package = $(or $(filter %/$(basename $*),$(E2E_LONG)),$(error no end-to-end package is named $(basename $*)))
 e2e-long-%: share = $(or $(subst of,~,$(subst .,,$(suffix $*))),1~1)
 e2e-long-%: guest newer-qemu s3 prometheus etcd sshd
@@ -274,8 +274,8 @@ SWEEP ?=
 # Dozens of agents share the processors, so none keeps a second thread spinning.
 SWEEPER := $(GOTEST) -tags long -v -timeout 0 -exec 'env GOMAXPROCS=1 GOGC=300' ./node/e2e/sweep
 SWEEPTEST = $(SWEEPER) $(SWEEP)
-SWEEP_PARTS := sweep-planted sweep-sample sweep-random-sample
-.PHONY: sweep sweep-replay sweep-random $(SWEEP_PARTS)
+SWEEP_PARTS := sweep-planted sweep-sample sweep-random-sample sweep-move-sample
+.PHONY: sweep sweep-move sweep-replay sweep-random $(SWEEP_PARTS)
 sweep: deps
 	$(SWEEPTEST) -run 'TestSweep$$'
 sweep.%: deps
@@ -288,6 +288,10 @@ sweep-planted: deps
 	$(SWEEPTEST) -run 'TestPlantedFaults$$|TestVCPUDump$$|TestFormerFailures$$' -parallel 3
 sweep-sample: deps
 	$(SWEEPTEST) -run 'TestSweep$$' -sweep.sample 200
+sweep-move: deps
+	$(SWEEPTEST) -run 'TestMoveBetweenSites$$'
+sweep-move-sample: deps
+	$(SWEEPTEST) -run 'TestMoveBetweenSites$$' -move.sample 25
 sweep-random-sample: deps
 	$(SWEEPTEST) -run 'TestRandomOperations$$' -random.seeds 12
 	$(SWEEPTEST) -run 'TestRandomOperations$$' -random.seeds 3 -random.large -sweep.labs 1

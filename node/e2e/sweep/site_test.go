@@ -55,7 +55,12 @@ type scenario struct {
 	promises map[string]*promise
 }
 
-func newSite(ctx context.Context, hosts int) (_ *site, err error) {
+func newSite(ctx context.Context, hosts int) (*site, error) {
+	return newSiteWith(ctx, hosts, func(s *site) error { return s.form(ctx) })
+}
+
+// newSiteWith powers the hosts on, and leaves it to form to connect them.
+func newSiteWith(ctx context.Context, hosts int, form func(*site) error) (*site, error) {
 	l, err := lab.NewWithNodes(ctx, "", hosts, func(string, ...any) {})
 	if err != nil {
 		return nil, err
@@ -64,13 +69,16 @@ func newSite(ctx context.Context, hosts int) (_ *site, err error) {
 	s.VmctlPath, s.TraceSerial, s.CacheProbes, s.HideCPULoad = filepath.Join(l.Dir, vmctlName), true, true, true
 	s.begin()
 	s.patience = max(s.patience, time.Minute) // etcd adds one member at a time
-	if err := s.form(ctx); err != nil {
+	if err = s.equip(ctx); err == nil {
+		err = form(s)
+	}
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("form a site of %d hosts: %w\n%s", hosts, err, lab.TailFile(s.A.AgentLogPath(), 10)), s.close())
 	}
 	return s, nil
 }
 
-func (s *site) form(ctx context.Context) error {
+func (s *site) equip(ctx context.Context) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -92,9 +100,10 @@ func (s *site) form(ctx context.Context) error {
 		}
 		s.pools[h], s.clients[h] = pool.MountPoint(), h.API()
 	}
-	if err := errors.Join(os.Mkdir(s.scratch, 0o700), s.powerOn(ctx, s.members()...)); err != nil {
-		return err
-	}
+	return errors.Join(os.Mkdir(s.scratch, 0o700), s.powerOn(ctx, s.members()...))
+}
+
+func (s *site) form(ctx context.Context) error {
 	if err := s.join(ctx); err != nil {
 		return err
 	}
@@ -104,7 +113,7 @@ func (s *site) form(ctx context.Context) error {
 		}
 	}
 	// Listing the snapshots creates their repositories, so that the first scenario has the same points as all others.
-	_, err = s.settle(ctx, func(facts) error { return s.removeSnapshots(ctx) })
+	_, err := s.settle(ctx, func(facts) error { return s.removeSnapshots(ctx) })
 	s.emptyFiles = map[string]bool{}
 	for _, h := range s.Nodes() {
 		for _, path := range s.filesOf(h) {
@@ -114,7 +123,7 @@ func (s *site) form(ctx context.Context) error {
 	return err
 }
 
-func (s *site) join(ctx context.Context) error {
+func (s *site) pairUp(ctx context.Context) error {
 	first := s.clients[s.A]
 	if _, err := first.Init(ctx, "lab"); err != nil {
 		return err
@@ -122,7 +131,11 @@ func (s *site) join(ctx context.Context) error {
 	if err := s.B.JoinVia(ctx, s.A); err != nil {
 		return err
 	}
-	if _, err := first.SetLease(ctx, lease.Seconds()); err != nil {
+	return errorOf(first.SetLease(ctx, lease.Seconds()))
+}
+
+func (s *site) join(ctx context.Context) error {
+	if err := s.pairUp(ctx); err != nil {
 		return err
 	}
 	if s.isPair() {
