@@ -322,7 +322,7 @@ func (s *site) checkDiverged(v view) error {
 			hasRun := slices.ContainsFunc(traces, func(t lab.SerialTrace) bool { return t.HasRun && guestID(t.Guest) == guestID(guest.Name) })
 			// A host that has failed in a start or a resume does not know whether the guest has written.
 			hasRun = hasRun || len(s.logLines(`took over from `+diverged.Node+`\b.* vm=`+guestID(guest.Name)+`\b`)) > 0
-			wasTakenOver := len(s.logLines(`takes the stopped guest `+guestID(guest.Name)+`\S* over from node `+diverged.Node)) > 0
+			wasTakenOver := len(s.logLines(`takes the stopped guest `+guestID(guest.Name)+`(?:-\S*)? over from node `+diverged.Node)) > 0
 			if !s.failed[diverged.Node] && !s.wasCut[guest.Owner] || !hasRun && !wasTakenOver {
 				return fmt.Errorf("%s has false diverged disks: %+v", guest.Name, diverged)
 			}
@@ -401,7 +401,7 @@ func (s *site) checkFiles(v view) error {
 // the move can be repeated cheaply.
 func (s *site) hasSeed(h *lab.Host, guest api.VM) bool {
 	seeded := `"the owner opens a seed".* seed=` + h.Name + ` guest=` + guest.UUID
-	assigned := `the replica of ` + guestID(guest.Name) + `\S* moves from node \S+ to node ` + h.Name
+	assigned := `the replica of ` + guestID(guest.Name) + `(?:-\S*)? moves from node \S+ to node ` + h.Name
 	lines := s.logLines(seeded + `|` + assigned)
 	return len(lines) > 0 && strings.HasSuffix(slices.Max(lines), guest.UUID)
 }
