@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 
 	"vmctl/snapshot/repository"
@@ -22,8 +23,17 @@ type Manifest struct {
 // maxParts leaves room for more disks than a guest can have.
 const maxParts = 64
 
+// maxPointRecord leaves room for the largest spec.
+const maxPointRecord = 256 << 10
+
+// pointID has a fixed length, so that no ID is the beginning of another.
+var pointID = regexp.MustCompile(`^[A-Z2-7]{26}$`)
+
 // Decode returns the record of a recovery point, and refuses any other snapshot.
 func (m Manifest) Decode() (r Record, err error) {
+	if len(m.Record) > maxPointRecord {
+		return r, fmt.Errorf("its record has %d bytes, and the limit is %d", len(m.Record), maxPointRecord)
+	}
 	if err := json.Unmarshal(m.Record, &r); err != nil {
 		return r, err
 	}
@@ -31,7 +41,7 @@ func (m Manifest) Decode() (r Record, err error) {
 		return slices.ContainsFunc(m.Parts, func(p Part) bool { return p.Name == diskPart+d.Name && p.Size == d.Size })
 	}
 	switch {
-	case !r.RecoveryPoint || !r.Passing || r.Memory || !r.Expires.IsZero() || CheckName(r.ID) != nil:
+	case !r.RecoveryPoint || !r.Passing || r.Memory || !r.Expires.IsZero() || !pointID.MatchString(r.ID):
 		return r, errors.New("it is not a recovery point")
 	case len(m.Parts) > maxParts || slices.ContainsFunc(r.Disks, func(d Disk) bool { return !hasPart(d) }):
 		return r, errors.New("its parts do not match its disks")
@@ -51,20 +61,26 @@ func (s *Store) OpenPart(ctx context.Context, snapshotKey, partName string) (*re
 }
 
 // ListOfGuest returns the readable snapshots of one guest, oldest first.
-func (s *Store) ListOfGuest(ctx context.Context, guestUUID string) (list []Snapshot, _ error) {
+func (s *Store) ListOfGuest(ctx context.Context, guestUUID string) ([]Snapshot, error) {
+	list, _, err := s.MeasureAndList(ctx, guestUUID)
+	return list, err
+}
+
+// MeasureAndList is ListOfGuest, but also returns the size of all guests' records, which stay in memory.
+func (s *Store) MeasureAndList(ctx context.Context, guestUUID string) (list []Snapshot, recordBytes int, _ error) {
 	all, err := s.repository.Snapshots(ctx)
 	if err != nil && len(UnreadableSnapshotKeys(err)) == 0 {
-		return nil, err
+		return nil, 0, err
 	}
 	for _, stored := range all {
-		if stored.Guest != guestUUID {
+		if recordBytes += len(stored.More[recordKey]) + len(stored.More[provenanceKey]); stored.Guest != guestUUID {
 			continue
 		}
 		if snap, err := FromRepositorySnapshot(stored); err == nil {
 			list = append(list, snap)
 		}
 	}
-	return list, nil
+	return list, recordBytes, nil
 }
 
 // PatchRequest describes a snapshot as edits of an earlier one.

@@ -36,10 +36,13 @@ const (
 )
 
 // Store stores snapshots of guests in a repository.
-type Store struct{ repository *repository.Repository }
+type Store struct {
+	repository *repository.Repository
+	finishAt   atomic.Pointer[time.Time] // when to finish the last prune; nil if it is complete
+}
 
 // NewStore returns a Store that uses r.
-func NewStore(r *repository.Repository) *Store { return &Store{r} }
+func NewStore(r *repository.Repository) *Store { return &Store{repository: r} }
 
 // PutRequest holds the metadata of a new snapshot and the sources of its content.
 type PutRequest struct {
@@ -73,6 +76,7 @@ const progressInterval = 200 * time.Millisecond
 // snapshot is stored.
 func (s *Store) Put(ctx context.Context, request PutRequest, progress func(read int64)) (created Snapshot, err error) {
 	base, id := s.findBase(ctx, request)
+	request.Bytes = inheritedSize(request.Record, base)
 	w, err := s.repository.BeginSnapshot(ctx, base)
 	if err != nil {
 		return created, err
@@ -101,6 +105,19 @@ func (s *Store) Put(ctx context.Context, request PutRequest, progress func(read 
 		return created, err
 	}
 	return FromRepositorySnapshot(stored)
+}
+
+// inheritedSize returns the data size of a recovery point's base, or 0 if it must be measured. That reads the allocation map of whole
+// disks, so points do it once an hour.
+func inheritedSize(r Record, base *repository.Snapshot) int64 {
+	if !r.RecoveryPoint || base == nil {
+		return 0
+	}
+	earlier, err := FromRepositorySnapshot(*base)
+	if err != nil || !earlier.RecoveryPoint || !earlier.Time.Truncate(time.Hour).Equal(r.Time.Truncate(time.Hour)) {
+		return 0
+	}
+	return earlier.Bytes
 }
 
 // startProgress calls report every progressInterval until stop is called.
@@ -169,6 +186,7 @@ func (s *Store) putContent(ctx context.Context, w *repository.SnapshotWriter, t 
 			return bytes, err
 		}
 	}
+	var estimate int64
 	for i, d := range t.Disks {
 		view := &viewSource{ctx: ctx, open: func(ctx context.Context) (PointInTimeDiskReader, error) { return t.OpenDiskView(ctx, i) }}
 		disk := repository.SparseSource(view)
@@ -181,16 +199,22 @@ func (s *Store) putContent(ctx context.Context, w *repository.SnapshotWriter, t 
 				changed = known
 			}
 		}
-		scanned, dataSize, err := scan(disk)
+		var dataSize int64
+		var err error
+		if changed != nil && t.Bytes > 0 {
+			estimate = t.Bytes
+		} else {
+			disk, dataSize, err = scan(disk)
+		}
 		if err == nil {
-			err = w.AddStream(ctx, diskPart+d.Name, d.Size, scanned, changed)
+			err = w.AddStream(ctx, diskPart+d.Name, d.Size, disk, changed)
 		}
 		if err = errors.Join(err, view.close()); err != nil {
 			return bytes, err
 		}
 		bytes += dataSize
 	}
-	return bytes, nil
+	return max(bytes, estimate), nil
 }
 
 func putFiles(ctx context.Context, w *repository.SnapshotWriter, paths map[string]string) error {
@@ -346,7 +370,24 @@ func (s *Store) Remove(ctx context.Context, snapshotKey string) error {
 
 // Prune frees the space that no snapshot needs and returns the number of bytes freed.
 func (s *Store) Prune(ctx context.Context) (freedBytes int64, err error) {
-	done, err := s.repository.Prune(ctx)
+	return s.prune(ctx, s.repository.Prune)
+}
+
+// FinishPrune frees what the last prune had to leave to concurrent writers. It does nothing until that is due.
+func (s *Store) FinishPrune(ctx context.Context) (err error) {
+	if at := s.finishAt.Load(); at != nil && time.Now().After(*at) {
+		_, err = s.prune(ctx, s.repository.FinishPrune)
+	}
+	return err
+}
+
+func (s *Store) prune(ctx context.Context, prune func(context.Context) (repository.PruneResult, error)) (freedBytes int64, _ error) {
+	const pause = 5 // in durations of a prune, so that a long writer does not keep a processor busy
+	began := time.Now()
+	done, err := prune(ctx)
+	if s.finishAt.Store(nil); done.Waiting > 0 {
+		s.finishAt.Store(new(time.Now().Add(pause * time.Since(began))))
+	}
 	return done.Freed, err
 }
 

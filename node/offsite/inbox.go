@@ -51,6 +51,8 @@ type Contents struct {
 	Points []Point
 	bases  []Point
 	latest Point // of either kind
+
+	recordBytes int // of the whole store
 }
 
 // Newest returns the last point that has arrived, or the zero Point.
@@ -79,7 +81,8 @@ func (c Contents) Find(id string) (_ Point, found bool) {
 
 // List reads the inbox.
 func (in Inbox) List(ctx context.Context) (c Contents, _ error) {
-	snapshots, err := in.Store.ListOfGuest(ctx, in.Guest)
+	snapshots, recordBytes, err := in.Store.MeasureAndList(ctx, in.Guest)
+	c.recordBytes = recordBytes
 	var all []Point
 	for _, snap := range snapshots {
 		if p := (Point{Snapshot: snap}); snap.RecoveryPoint && json.Unmarshal([]byte(snap.Provenance), &p.Receipt) == nil {

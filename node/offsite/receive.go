@@ -17,6 +17,9 @@ import (
 // saveInterval bounds the transfer that a power cut of the receiver loses. A cut of the line loses none.
 const saveInterval = time.Minute
 
+// maxRecordBytes limits the records of a store, which no quota counts. A usual one has 2 KiB.
+var maxRecordBytes = 128 << 20
+
 // transfer is the receiver's side of one Offer. It applies the edits as they arrive, so it needs no spool.
 type transfer struct {
 	session *Session
@@ -56,6 +59,9 @@ func (t *transfer) receive(ctx context.Context, inbox Inbox) (Point, error) {
 	}
 	if len(contents.Points) >= maxRecent && isRecent(contents.Points[len(contents.Points)-maxRecent], arrived) {
 		return Point{}, model.Errorf(model.Conflict, "%d recovery points have arrived within an hour, which is the limit", maxRecent)
+	}
+	if contents.recordBytes > maxRecordBytes {
+		return Point{}, fmt.Errorf("%w: the records of the points have more than %d MiB", repository.ErrFull, maxRecordBytes>>20)
 	}
 	if err := t.demand(ctx, inbox, contents, record.ID); err != nil {
 		return Point{}, err

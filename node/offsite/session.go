@@ -119,8 +119,14 @@ func (s *Session) fail(reason error) error {
 // Done is closed when the session has ended.
 func (s *Session) Done() <-chan struct{} { return s.ctx.Done() }
 
-// Err returns why the session has ended, or nil.
-func (s *Session) Err() error { return context.Cause(s.ctx) }
+// Err returns why the session has ended, or nil. An HTTP server reports a cut by cancelling the context.
+func (s *Session) Err() error {
+	err := context.Cause(s.ctx)
+	if err != nil && !errors.Is(err, ErrDisconnected) {
+		return fmt.Errorf("%w: %v", ErrDisconnected, err)
+	}
+	return err
+}
 
 // LastHeard returns when anything last arrived.
 func (s *Session) LastHeard() time.Time { return *s.line.heard.Load() }

@@ -79,7 +79,7 @@ func (d wholeDisk) NextDataRange(from int64) (start, end int64, _ error) {
 }
 
 func (s *sites) take(id string) snapshot.Snapshot {
-	record := snapshot.Record{ID: id, VM: guestID, Name: "recovery-point", Time: time.Now(), RecoveryPoint: true, Passing: true}
+	record := snapshot.Record{ID: id + strings.Repeat("2", max(0, 26-len(id))), VM: guestID, Name: "recovery-point", Time: time.Now(), RecoveryPoint: true, Passing: true}
 	for i, name := range []string{"root", "data"} {
 		record.Disks = append(record.Disks, snapshot.Disk{Name: name, Size: int64(len(s.disks[i]))})
 		record.Spec.Disks = append(record.Spec.Disks, specs.Disk{Name: name})
@@ -293,4 +293,39 @@ func FuzzServe(f *testing.F) {
 			t.Error("a point has arrived without its data")
 		}
 	})
+}
+
+func TestPointCannotShadowAnother(t *testing.T) {
+	s := newSites(t, 4096, 1<<40)
+	first := s.take("FIRST")
+	s.must(s.send(first, uncut))
+	if err := s.send(s.take(first.ID+"A"), uncut); !errors.As(err, new(Refusal)) {
+		t.Errorf("a point whose ID begins with that of another: %v", err)
+	}
+}
+
+func TestRecordsAreLimited(t *testing.T) {
+	defer func(limit int) { maxRecordBytes = limit }(maxRecordBytes)
+	maxRecordBytes = 100
+	s := newSites(t, 4096, 1<<40)
+	s.must(s.send(s.take("FIRST"), uncut))
+	if err := s.send(s.take("SECOND"), uncut); !errors.As(err, new(Refusal)) || len(s.points()) != 1 {
+		t.Errorf("a point beyond the limit of the records: %v", err)
+	}
+	manifest, err := s.local.ManifestOf(t.Context(), s.take("LARGE").Key)
+	s.must(err)
+	manifest.Record = append(manifest.Record, bytes.Repeat([]byte(" "), 1<<20)...)
+	if _, err := manifest.Decode(); err == nil {
+		t.Error("a record of 1 MiB is accepted")
+	}
+}
+
+func TestCancelledSessionCountsAsCut(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	near, _ := net.Pipe()
+	session := NewSession(ctx, near)
+	defer session.Close()
+	if cancel(); !errors.Is(session.Err(), ErrDisconnected) {
+		t.Errorf("the session has ended with %v", session.Err())
+	}
 }

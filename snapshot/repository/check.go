@@ -90,6 +90,8 @@ type checker struct {
 	lost   map[Hash]bool // blocks without a readable copy
 	healed map[Hash]bool // blocks that were stored again
 
+	intactNodes map[visitKey]struct{} // subtrees that the next part need not check again
+
 	adopted   []indexEntry
 	published int // how many of packer.packs are already in an index file
 }
@@ -262,7 +264,16 @@ func (c *checker) checkPart(ctx context.Context, p SnapshotPart) (intact bool, e
 			intact = false
 		}
 	}
-	if walked := c.r.newWalker(visit).part(ctx, p); err == nil && walked != nil {
+	w := c.r.newWalker(visit)
+	if c.intactNodes != nil {
+		w.visited = c.intactNodes
+	}
+	defer func() { // a walker also remembers the nodes above a damaged block
+		if c.intactNodes = nil; intact {
+			c.intactNodes = w.visited
+		}
+	}()
+	if walked := w.part(ctx, p); err == nil && walked != nil {
 		if !errors.Is(walked, ErrDamaged) {
 			return false, walked
 		}

@@ -31,8 +31,18 @@ const (
 // Prune removes the data that no snapshot references. Writers on this and other hosts may run
 // concurrently. Prune returns ErrPruneRunning if another prune is running, and ErrFilesMissing if
 // Options.MaintainCatalog is set and the repository lacks files; see FindMissingData.
-func (r *Repository) Prune(ctx context.Context) (PruneResult, error) {
-	p := pruner{r: r, lock: notice{Kind: noticePruneLock}}
+func (r *Repository) Prune(ctx context.Context) (PruneResult, error) { return r.prune(ctx, false) }
+
+// FinishPrune removes what a prune has left waiting, and marks nothing else for deletion. As long as such packs exist, writers
+// must check every block that they inherit.
+func (r *Repository) FinishPrune(ctx context.Context) (PruneResult, error) { return r.prune(ctx, true) }
+
+// pruneKey marks the context of a prune.
+type pruneKey struct{}
+
+func (r *Repository) prune(ctx context.Context, onlyFinishes bool) (PruneResult, error) {
+	ctx = context.WithValue(ctx, pruneKey{}, true)
+	p := pruner{r: r, lock: notice{Kind: noticePruneLock}, onlyFinishes: onlyFinishes}
 	if err := r.putNotice(ctx, &p.lock); err != nil {
 		return p.result, fmt.Errorf("prune %s: %w", r.backend, err)
 	}
@@ -49,6 +59,8 @@ type pruner struct {
 	r      *Repository
 	lock   notice
 	result PruneResult
+
+	onlyFinishes bool
 
 	seen       survey
 	table      *table // the block table at the start of the prune; later packs are left alone
@@ -203,7 +215,7 @@ func (p *pruner) classify() (dead, toRewrite []int) {
 	var small []int
 	for i := range p.packCount {
 		pack := p.table.packs[i]
-		if _, exists := p.seen.sizes[pack.id]; !exists {
+		if _, exists := p.seen.sizes[pack.id]; !exists || p.onlyFinishes && pack.trusted {
 			continue
 		}
 		live, total := 0, 0

@@ -114,3 +114,25 @@ func TestReadWithoutIndex(t *testing.T) {
 	must(t, os.RemoveAll(filepath.Join(backend.Path, indexDir)))
 	checkEqual(t, "the disk", readDisk(t, got(Open(t.Context(), readOnly{backend}, Options{}))(t), made), disk)
 }
+
+// TestFinishPrune checks that a repository with a writer at all times gets rid of its condemned packs.
+func TestFinishPrune(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	r, _ := newRepository(t, Options{})
+	kept := storeSnapshot(t, r, nil, noise(1, 1<<16), nil)
+	pruneBesideWriter := func(seed uint64, prune func(context.Context) (PruneResult, error)) int64 {
+		must(t, r.Remove(ctx, storeSnapshot(t, r, nil, noise(seed, 1<<16), nil).ID))
+		w := got(r.BeginSnapshot(ctx, nil))(t)
+		defer func() { must(t, w.Abort()) }()
+		return got(prune(ctx))(t).Waiting
+	}
+	if pruneBesideWriter(2, r.Prune) == 0 || pruneBesideWriter(3, r.FinishPrune) != 0 {
+		t.Fatal("the first prune must leave packs waiting, and the second none")
+	}
+	w := got(r.BeginSnapshot(ctx, &kept))(t)
+	if must(t, w.Abort()); w.distrustParent {
+		t.Error("a writer still checks every block of its parent")
+	}
+	checkEqual(t, "the disk", readDisk(t, r, kept), noise(1, 1<<16))
+}

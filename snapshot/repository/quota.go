@@ -19,6 +19,8 @@ const recountInterval = 10 * time.Minute
 type QuotaBackend struct {
 	Backend
 	limit int64
+	// ExemptsPrunes lets a prune exceed the limit while it rewrites packs, so that a full repository can shrink.
+	ExemptsPrunes bool
 
 	mu      sync.Mutex
 	used    int64
@@ -81,7 +83,7 @@ func (p *QuotaBackend) reserve(ctx context.Context, size int64) error {
 			return err
 		}
 	}
-	if p.used+size > p.limit {
+	if p.used+size > p.limit && (!p.ExemptsPrunes || ctx.Value(pruneKey{}) == nil) {
 		return fmt.Errorf("%w: %s holds %d MiB, and its limit is %d MiB", ErrFull, p, p.used>>20, p.limit>>20)
 	}
 	p.used += size

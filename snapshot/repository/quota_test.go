@@ -61,3 +61,17 @@ func TestQuota(t *testing.T) {
 		t.Errorf("there are %d snapshots: %v", len(left), err)
 	}
 }
+
+func TestFullRepositoryShrinks(t *testing.T) {
+	t.Parallel()
+	backend := NewQuotaBackend(&DirectoryBackend{Path: t.TempDir()}, 300<<10)
+	backend.ExemptsPrunes = true
+	r := got(Init(t.Context(), backend, Options{}))(t)
+	disk := noise(1, 256<<10)
+	old := storeSnapshot(t, r, nil, disk, nil)
+	storeSnapshot(t, r, nil, disk[:128<<10], nil)
+	must(t, r.Remove(t.Context(), old.ID))
+	if done := got(r.Prune(t.Context()))(t); done.Freed < 100<<10 {
+		t.Errorf("the prune has freed %d bytes", done.Freed)
+	}
+}
