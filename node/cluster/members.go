@@ -353,7 +353,7 @@ func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string
 				err = errors.Join(err, records.LocalStates.DeleteIfExists(tx, id))
 			}
 		}
-		return err
+		return errors.Join(err, records.ForgetReplicationOfAbsentGuests(tx))
 	})
 	if err != nil {
 		return fmt.Errorf("forget the cluster: %w", err)

@@ -19,8 +19,11 @@ type StartGate interface {
 // SetStartGate must precede Run. Without it, every guest may start.
 func (a *Manager) SetStartGate(gate StartGate) { a.gate = gate }
 
-// CheckHeld fails if the guest belongs to another site.
+// CheckHeld fails if the guest belongs to another site, or a stored operation is about to give it to one.
 func (g *Guest) CheckHeld() error {
+	if op, isMoving := g.State().Record().Operations.Find(operation.OfKind(operation.MoveSite)); isMoving && op.Committed {
+		return model.Errorf(model.Unsafe, "start %s: it is being handed over to site %s", g.Name(), op.Source)
+	}
 	if gate := g.host.guests.gate; gate != nil {
 		return gate.CheckHeld(g.ID)
 	}
@@ -31,13 +34,18 @@ func (g *Guest) CheckHeld() error {
 type gateError struct{ error }
 
 func (g *Guest) passGate(ctx context.Context) error {
-	if gate := g.host.guests.gate; gate != nil {
-		if err := gate.Confirm(ctx, g.ID); err != nil {
-			return gateError{err}
-		}
+	err := g.CheckHeld()
+	if gate := g.host.guests.gate; gate != nil && err == nil {
+		err = gate.Confirm(ctx, g.ID)
+	}
+	if g.waitsAtGate.Store(err != nil && g.CheckHeld() == nil); err != nil {
+		return gateError{err}
 	}
 	return nil
 }
+
+// WaitsForOtherSite reports whether the last attempt to start has lacked only the other site's answer.
+func (g *Guest) WaitsForOtherSite() bool { return g.waitsAtGate.Load() }
 
 // MakeFinal returns nil once no failover can undo the stored state of an operation: the partner has it, or cannot take over.
 func (g *Guest) MakeFinal(ctx context.Context, op operation.Record) error {

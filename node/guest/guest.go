@@ -44,6 +44,8 @@ type Guest struct {
 	storageLostAt     time.Time                    // since when only the partner has had the shared storage of a guest that is due to boot
 	retainedAt        time.Time                    // when QEMU's RAM file and taps were kept for a snapshot restore, or zero
 	retainedTaps      specs.Spec                   // spec of those taps
+
+	waitsAtGate atomic.Bool
 }
 
 // NewGuestFromRecord returns a Guest with the given stored state. The Manager does not know the guest until it is passed to Add.

@@ -58,6 +58,8 @@ type Claim struct {
 	// WasHeld is set if this site has held the guest in any tenure. Otherwise a guest with its UUID is none of the other site's business.
 	WasHeld bool   `msgpack:"was_held,omitempty"`
 	Node    string `msgpack:"node"` // the node that has stored the claim
+	// Revision orders the claims of the same stage.
+	Revision uint64 `msgpack:"revision,omitempty"`
 
 	// These say how this site takes the guest over.
 	Point   string      `msgpack:"point,omitempty"`

@@ -1,9 +1,18 @@
 package records
 
-import "time"
+import (
+	"errors"
+	"strings"
+	"time"
 
-// KindDRClaim is the kind of the shared settings that say which site holds a guest.
-const KindDRClaim = "dr-claim"
+	"vmctl/store"
+)
+
+// The kinds of the shared settings that say which site holds a guest, and how old its copy is.
+const (
+	KindDRClaim    = "dr-claim"
+	KindDRProgress = "dr-progress"
+)
 
 // DRSite is a site that this one dials, to replicate guests there.
 type DRSite struct {
@@ -38,4 +47,24 @@ type DRGuest struct {
 	// Networks and Pools map the other site's names to this site's, for a guest that this site has never had.
 	Networks map[string]string `msgpack:"networks,omitempty"`
 	Pools    map[string]string `msgpack:"pools,omitempty"`
+}
+
+// ForgetReplicationOfAbsentGuests is part of leaving a cluster. Both parts of the former cluster have the same ID at another site, so
+// each speaks only for the guests that it keeps. The rows get no tombstone.
+func ForgetReplicationOfAbsentGuests(tx *store.Tx) error {
+	enabled, err := SharedSettings.List(tx, KindDRGuest+"/")
+	for _, guest := range enabled {
+		id := strings.TrimPrefix(guest.Key, KindDRGuest+"/")
+		if _, failure := Guests.Get(tx, id); !errors.Is(failure, store.ErrNotFound) {
+			continue
+		}
+		for _, kind := range []string{KindDRGuest, KindDRClaim, KindDRProgress} {
+			rows, failure := SharedSettings.List(tx, kind+"/"+id)
+			for _, row := range rows {
+				failure = errors.Join(failure, SharedSettings.Delete(tx, row.Key))
+			}
+			err = errors.Join(err, failure)
+		}
+	}
+	return err
 }

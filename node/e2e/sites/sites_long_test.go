@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/task"
 	"vmctl/packaging/lab"
 )
 
@@ -324,4 +325,34 @@ func TestRestoreElsewhereRaisesAnAlarm(t *testing.T) {
 		}
 		return nil
 	}))
+}
+
+// TestFailbackWithObstacles loses the former guest's owner, cuts the line under the failback, and leaves hq without room for its last point.
+func TestFailbackWithObstacles(t *testing.T) {
+	w, ctx := newWorld(t), t.Context()
+	w.createTill("restart")
+	w.enable()
+	w.awaitGuest(w.A, till, lab.ReplicaSynced)
+	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.awaitCopy(w.B, till)
+	w.must(w.A.PowerCut(ctx))
+	w.awaitCopy(w.B, till)
+	w.must(w.A.PowerOn(ctx))
+
+	w.run(w.hq, "dr", "accept", "leeds", "--limit", "64M")
+	w.line.set(shape{isDown: true})
+	w.shell(w.hq, till, "dd if=/dev/urandom of=/dev/vda bs=1M seek=100 count=40 conv=fsync")
+	w.write(w.hq, "only-at-hq")
+	slow := shape{bytesPerSecond: 2 << 20}
+	stopCutting := task.Start(ctx, func(ctx context.Context) { task.Every(ctx, 7*time.Second, func() { w.line.set(slow) }) })
+	w.run(w.B, "dr", "move", till, "--from", "hq", "--timeout", "1s")
+	stopCutting()
+	w.checkDisk(w.B, till, "/dev/vda", "only-at-hq")
+
+	w.must(lab.PowerCutAtOnce(ctx, w.A, w.B, w.Witness))
+	w.run(w.hq, "dr", "promote", till, "--confirm-site-off")
+	w.shell(w.hq, till, "true")
+	w.run(w.hq, "vm", "disk", "add", till, "--from", "replaced-4")
+	w.shell(w.hq, till, "until [ -e /dev/vdb ]; do sleep 1; done")
+	w.checkDisk(w.hq, till, "/dev/vdb", "only-at-hq")
 }

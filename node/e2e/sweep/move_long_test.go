@@ -137,6 +137,7 @@ func (s *twoSites) move(ctx context.Context, isFailback bool, f fault, target po
 	}
 	steps := []func() error{
 		func() error { return c.createGuest(ctx, c.name, specs.ProtectRestart, "") },
+		func() error { return errorOf(s.A.RunVmctl(ctx, "vm", "set", c.name, "--autostart")) },
 		func() error { return start(ctx, c) },
 		func() error { return errorOf(client.Enable(ctx, c.name, api.DREnableOptions{})) },
 		func() error { return errorOf(s.awaitOneHolder(ctx, c.name)) },

@@ -53,6 +53,7 @@ type Agent struct {
 	Planner *guest.StartPlanner
 	Events  *eventstest.Fixture
 
+	Hardware   *hardware.Service
 	Capacity   *capacity.Service
 	Devices    *devices.Service
 	Storage    *storage.Service
@@ -157,7 +158,7 @@ func (n *Agent) wireServices(pools *pool.Manager) {
 	base := n.Base
 	dryRun := vm.NewQEMUDryRunChecker(vm.QEMUCompatCheckEnv{}, vm.NewInstalledQEMU("")) // without a QEMU it accepts every spec
 	hw := hardware.New(base, n.host, "", dryRun, hardware.Accelerator{Chosen: specs.AccelTCG}, func(specs.Spec) error { return n.MissingPrerequisite })
-	n.Capacity = capacity.New(base, hw, n.StateDir, 4*testHostMemory, host.NewCheckpointRAMBudget(0))
+	n.Hardware, n.Capacity = hw, capacity.New(base, hw, n.StateDir, 4*testHostMemory, host.NewCheckpointRAMBudget(0))
 	n.Devices = devices.New(base, n.DB, hostdev.Host{Root: n.DeviceRoot}, n.Capacity)
 	space, diverged := storage.New(base, pools, n.Core, hw, n.Capacity, false), storage.NewDiverged(base, replication.DivergedDiskRetentionPolicy{})
 	n.Storage = space

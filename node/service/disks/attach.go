@@ -177,8 +177,10 @@ type attachedDevice struct {
 	guest *guest.Guest
 	disk  specs.Attachment
 
-	mu     sync.Mutex
-	reader *snapshots.DiskReader // nil until the first read, and after a failure
+	mu       sync.Mutex
+	reader   *snapshots.DiskReader // nil until the first read, and after a failure
+	failure  error                 // of the last attempt to open it
+	failedAt time.Time
 }
 
 func (d *attachedDevice) Size() int64 { return int64(d.disk.Size) }
@@ -188,7 +190,7 @@ func (d *attachedDevice) ReadAt(p []byte, offset int64) (_ int, err error) {
 	defer cancel()
 	for attempt := 0; attempt < 2 && ctx.Err() == nil; attempt++ { // a connection may have been lost since the last read
 		var reader *snapshots.DiskReader
-		if reader, err = d.get(); err == nil {
+		if reader, err = d.get(ctx); err == nil {
 			if err = reader.Read(ctx, p, offset); err == nil {
 				return len(p), nil
 			}
@@ -203,15 +205,20 @@ func (d *attachedDevice) ReadAt(p []byte, offset int64) (_ int, err error) {
 	return 0, errors.Join(syscall.EIO, err)
 }
 
-func (d *attachedDevice) get() (_ *snapshots.DiskReader, err error) {
+// get opens the disk within a read's deadline. The reads that have queued behind a failure share it.
+func (d *attachedDevice) get(read context.Context) (*snapshots.DiskReader, error) {
+	asked := time.Now()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.reader == nil {
+	if d.reader == nil && d.failedAt.After(asked) {
+		return nil, d.failure
+	} else if d.reader == nil {
 		ctx, cancel := context.WithCancel(d.ctx) // the reader may keep it
-		timeout := time.AfterFunc(readTimeout, cancel)
+		release := context.AfterFunc(read, cancel)
 		reader, err := d.open(ctx, d.disk)
-		if timeout.Stop(); err != nil {
+		if release(); err != nil {
 			cancel()
+			d.failure, d.failedAt = err, time.Now()
 			return nil, err
 		}
 		d.reader = &snapshots.DiskReader{Read: reader.Read, Close: func() { reader.Close(); cancel() }}

@@ -29,7 +29,11 @@ const (
 	// maxRedialDelay is well below promotionSilence, so that a site that is alive is heard.
 	maxRedialDelay = 4 * time.Second
 	// maxGuests limits the guests of one source.
-	maxGuests = 256
+	maxGuests = 64
+	// maxClaimed also counts the guests whose replication has ended, because their claims stay.
+	maxClaimed = 8 * maxGuests
+	// maxReceived limits the guests of all sources, whose records the nodes exchange in one message.
+	maxReceived = 1024
 )
 
 // dial opens a session with the first host of a site that answers, and exchanges the first statuses.
@@ -181,12 +185,30 @@ func (s *Service) admit(source, id string) (standing, error) {
 	}
 	if isNew {
 		all, err := s.standings()
-		if all = slices.DeleteFunc(all, func(st standing) bool { return st.claim.Site != source || st.progress == nil }); len(all) >= maxGuests {
-			return st, api.Errorf(api.Conflict, "it accepts at most %d guests from one site", maxGuests)
-		}
-		return st, err
+		return st, cmp.Or(err, checkRoomForGuest(all, source))
 	}
 	return st, nil
+}
+
+func checkRoomForGuest(all []standing, source string) error {
+	var claimed, listed, received int
+	for _, st := range all {
+		if st.claim.Site == source {
+			claimed++
+		}
+		if st.progress != nil {
+			if received++; st.claim.Site == source {
+				listed++
+			}
+		}
+	}
+	switch {
+	case listed >= maxGuests || received >= maxReceived:
+		return api.Errorf(api.Conflict, "it accepts at most %d guests from one site, and %d from all", maxGuests, maxReceived)
+	case claimed >= maxClaimed:
+		return api.Errorf(api.Conflict, "it remembers %d guests of this site, which is the limit", claimed).WithHint("Accept this site there under another name.")
+	}
+	return nil
 }
 
 // endSession ends the session that replicates, which may not have noticed a cut yet, and waits until it has stored what it has.
@@ -202,8 +224,11 @@ func (w *worker) hear(site string, session *offsite.Session) (standing, error) {
 	w.claimMu.Lock()
 	defer w.claimMu.Unlock()
 	theirs := session.Theirs()
-	if now := w.state(); now.contact != session || now.theirs != theirs {
-		w.update(func(now *workerState) { now.contact, now.theirs = session, theirs })
+	if w.state().theirs != theirs {
+		w.update(func(now *workerState) { now.theirs = theirs })
+	}
+	if theirs.IsRunning && session.LastHeard().After(w.reportedRunning) {
+		w.reportedRunning = session.LastHeard()
 	}
 	st, err := w.standingOf(w.id)
 	formerSite := st.claim.Site
@@ -213,14 +238,13 @@ func (w *worker) hear(site string, session *offsite.Session) (standing, error) {
 	if err != nil {
 		return st, err
 	}
-	if st.site != nil && st.guest != nil { // a guest that a restore has brought back is this site's too
-		st.claim.WasHeld = true
-	}
+	isRestored := st.site != nil && st.guest != nil && !st.claim.WasHeld // a guest that a restore has brought back is this site's too
+	st.claim.WasHeld = st.claim.WasHeld || isRestored
 	next, isNew, err := st.claim.Learn(theirs.Tenure, st.self())
 	if err != nil || next.Tenure.Generation == 0 {
 		return st, err
 	}
-	if isNew || formerSite != site {
+	if isNew || isRestored || formerSite != site {
 		if err := w.storeClaim(w.id, next); err != nil {
 			return st, err
 		}

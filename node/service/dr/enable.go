@@ -38,7 +38,7 @@ func (s *Service) Enable(ctx context.Context, guestName string, o api.DREnableOp
 		return api.DRGuest{}, service.Prefixed(attempt, err)
 	}
 	w := s.workerOf(g.ID)
-	if isNew {
+	if isNew || st.isOfFormerID() {
 		err = w.claimAtHome(ctx, st)
 	}
 	if err == nil {

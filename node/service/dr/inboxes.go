@@ -30,8 +30,9 @@ func storeName(site string) string { return storePrefix + site }
 const (
 	maintenanceInterval = 10 * time.Second
 	// pruneInterval batches the search for unreferenced data, which reads all hash trees.
-	pruneInterval = time.Hour
-	scrubInterval = 7 * 24 * time.Hour
+	pruneInterval       = time.Hour
+	urgentPruneInterval = 2 * time.Minute
+	scrubInterval       = 7 * 24 * time.Hour
 	// scrubStamp is a file in a source's repository whose time is that of the last scrub.
 	scrubStamp = "scrubbed"
 )
@@ -74,7 +75,7 @@ func (in *inboxes) isPinned(point string) bool {
 	return in.pins[point] > 0
 }
 
-// noteGarbage schedules a prune, which comes at once if isUrgent is set.
+// noteGarbage schedules a prune, which comes soon if isUrgent is set.
 func (in *inboxes) noteGarbage(source string, hasGarbage, isUrgent bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -86,7 +87,8 @@ func (in *inboxes) noteGarbage(source string, hasGarbage, isUrgent bool) {
 func (in *inboxes) beginPrune(box *inbox) (isDue bool) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if isDue = box.isFull || box.hasGarbage && time.Since(box.pruned) > pruneInterval; isDue {
+	since := time.Since(box.pruned)
+	if isDue = box.hasGarbage && (since > pruneInterval || box.isFull && since > urgentPruneInterval); isDue {
 		box.hasGarbage, box.isFull, box.pruned = false, false, time.Now()
 	}
 	return isDue
@@ -134,6 +136,7 @@ func (s *Service) openInbox(ctx context.Context, name string, source records.DRS
 	}
 	directory := &repository.DirectoryBackend{Path: dir, ReservedFreeBytes: snapshot.ReservedFreeBytes(total)}
 	box = &inbox{dir: dir, limit: source.Limit, hasGarbage: true, quota: repository.NewQuotaBackend(directory, cmp.Or(source.Limit, total))}
+	box.quota.ExemptsPrunes = true
 	options := repository.Options{HighCompression: true, LockOwnerID: "dr"}
 	opened, err := repository.Open(ctx, box.quota, options)
 	if errors.Is(err, repository.ErrUnreachable) && mayCreate {
@@ -159,21 +162,38 @@ func (s *Service) openInbox(ctx context.Context, name string, source records.DRS
 // maintain frees the space of removed points and finds damaged ones, until ctx is done.
 func (s *Service) maintain(ctx context.Context) {
 	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, maintenanceInterval, func() { s.removeStalePoints(ctx) }) })()
-	task.Every(ctx, maintenanceInterval, func() {
+	defer task.Start(ctx, func(ctx context.Context) { s.maintainEach(ctx, time.Hour, s.scrubIfDue) })()
+	s.maintainEach(ctx, maintenanceInterval, s.pruneIfDue)
+}
+
+func (s *Service) maintainEach(ctx context.Context, interval time.Duration, do func(context.Context, string, *inbox) error) {
+	task.Every(ctx, interval, func() {
 		sources, _ := s.sources.All() // Run reports an error
 		for name, source := range sources {
 			box, err := s.openInbox(ctx, name, source, false)
 			if err != nil {
 				continue // another node's, or the next point reports it
 			}
-			if s.inboxes.beginPrune(box) {
-				_, err = box.store.Prune(ctx)
-			}
-			if err = errors.Join(err, s.scrubIfDue(ctx, name, box)); err != nil && ctx.Err() == nil {
+			if err := do(ctx, name, box); err != nil && ctx.Err() == nil {
 				s.Journal.RecordThrottled(events.Warning, "dr-damaged", "", fmt.Sprintf("cannot maintain the recovery points of site %s: %s", name, describe(err)))
 			}
 		}
 	})
+}
+
+// pruneIfDue also removes the records that are damaged, which nothing could restore, and which would stop every prune.
+func (s *Service) pruneIfDue(ctx context.Context, source string, box *inbox) error {
+	if !s.inboxes.beginPrune(box) {
+		return box.store.FinishPrune(ctx)
+	}
+	_, err := box.store.Prune(ctx)
+	for _, key := range snapshot.UnreadableSnapshotKeys(err) {
+		if box.store.Remove(ctx, key) == nil {
+			s.Journal.Record(events.Alarm, "dr-damaged", "", fmt.Sprintf("the damaged record %s of a recovery point of site %s was removed", key, source))
+		}
+	}
+	s.inboxes.noteGarbage(source, err != nil, false)
+	return err
 }
 
 // scrubIfDue reads all of a repository once a week. The next point then fetches the damaged blocks again.

@@ -136,7 +136,10 @@ func (s *Service) FindStored(ctx context.Context, g *guest.Guest, reference stri
 		return nil, err
 	}
 	for _, st := range all {
-		if st.hasRemotePoints() && st.id != g.ID || st.source != nil && st.source.Node != s.Node {
+		if st.source != nil && st.source.Node != s.Node {
+			failure = api.Errorf(api.Conflict, "the recovery points of site %s can be attached only on node %s", st.claim.Site, st.source.Node)
+			continue
+		} else if st.hasRemotePoints() && st.id != g.ID {
 			continue
 		}
 		listing, err := s.listWherever(ctx, st)

@@ -135,7 +135,7 @@ func (s *Service) checkPromotable(ctx context.Context, c candidate, o api.DRProm
 	return s.checkRunnable(ctx, c.standing, snap, o.Force)
 }
 
-// claimByForce begins this site's tenure once the holder is silent, or reports the guest stopped. That is the commit point.
+// claimByForce begins this site's tenure once the holder has not reported the guest running for a while. That is the commit point.
 func (w *worker) claimByForce(ctx context.Context, began time.Time, o api.DRPromoteOptions, mapping offsite.Mapping,
 ) (claim offsite.Claim, point offsite.Point, err error) {
 	attempt := func() (isDone bool, _ error) {
@@ -145,17 +145,14 @@ func (w *worker) claimByForce(ctx context.Context, began time.Time, o api.DRProm
 		if err != nil {
 			return true, err
 		}
-		now, heard := w.state(), w.Peers.AgentStarted()
-		if now.contact != nil {
-			heard = now.contact.LastHeard()
-		}
-		switch isRunning := now.contact == nil || now.contact.Theirs().IsRunning || now.theirs.IsRunning; {
+		heard := cmp.Or(w.reportedRunning, w.Peers.AgentStarted())
+		switch {
 		case st.claim.IsHeld() && st.guest != nil:
 			return true, api.Errorf(api.Conflict, "promote %s: this site has taken it over meanwhile", st.name())
-		case isRunning && now.contact != nil && heard.After(began.Add(inFlight)):
+		case heard.After(began.Add(inFlight)):
 			return true, api.Errorf(api.Unsafe, "promote %s: site %s has just reported that the guest runs there", st.name(), st.claim.Site).
 				WithHint("Use `vmctl dr move`, or stop it there. If that site cannot be trusted, first shut it out: `vmctl dr accept %s --new-token`.", st.claim.Site)
-		case isRunning && time.Since(heard) < promotionSilence:
+		case time.Since(heard) < promotionSilence:
 			return false, nil
 		}
 		_, points, err := w.pointsOf(ctx, st) // a newer one may have arrived

@@ -147,9 +147,12 @@ func (w *worker) removeLocalPoints(ctx context.Context, keep ...string) {
 	if err == nil {
 		list, err = store.ListOfGuest(ctx, w.id)
 	}
+	list = slices.DeleteFunc(list, func(p snapshot.Snapshot) bool { return !p.RecoveryPoint })
+	left := len(list)
 	for _, point := range list {
-		if point.RecoveryPoint && !slices.Contains(keep, point.ID) && !w.isInUse(point) {
-			err = errors.Join(err, w.Snapshots.RemoveRecoveryPoint(ctx, point))
+		if !slices.Contains(keep, point.ID) && !w.isInUse(point) {
+			left--
+			err = errors.Join(err, w.Snapshots.RemoveRecoveryPoint(ctx, point, left == 0))
 		}
 	}
 	if err != nil && ctx.Err() == nil {

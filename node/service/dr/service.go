@@ -1,6 +1,7 @@
 package dr
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -12,6 +13,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/guest"
 	"vmctl/node/offsite"
+	"vmctl/node/operation"
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/service"
@@ -67,7 +69,7 @@ func New(lifetime context.Context, base service.Base, db *store.DB, deps Deps) *
 		sources:  records.NewUserSettings[records.DRSource](db, records.KindDRSource, base.Peers),
 		enabled:  records.NewUserSettings[records.DRGuest](db, records.KindDRGuest, base.Peers),
 		claims:   records.NewSharedSettings[offsite.Claim](db, records.KindDRClaim, base.Peers.TriggerSync),
-		progress: records.NewSharedSettings[progress](db, "dr-progress", base.Peers.TriggerSync),
+		progress: records.NewSharedSettings[progress](db, records.KindDRProgress, base.Peers.TriggerSync),
 	}
 }
 
@@ -97,9 +99,11 @@ func (s *Service) standingOf(id string) (st standing, err error) {
 	claims, err := s.claims.Under(id + "/")
 	st.id = id
 	for _, claim := range claims {
-		if claim.Compare(st.claim) > 0 {
+		wasHeld := st.claim.WasHeld || claim.WasHeld
+		if cmp.Or(claim.Compare(st.claim), cmp.Compare(claim.Revision, st.claim.Revision), cmp.Compare(claim.Node, st.claim.Node)) > 0 {
 			st.claim = claim
 		}
+		st.claim.WasHeld = wasHeld
 	}
 	if g := s.Guests.Get(id); g != nil && !g.IsRemoved() {
 		st.guest = g
@@ -142,12 +146,13 @@ func (s *Service) standings() (list []standing, _ error) {
 	return list, err
 }
 
-// storeClaim gives each claim a key of its own, so that a node that knows less cannot overwrite what another one knows.
+// storeClaim has a key for each node and stage. A node that knows less thus cannot overwrite what another one knows, and the other site
+// cannot make the keys multiply.
 func (s *Service) storeClaim(id string, claim offsite.Claim) error {
-	claim.Node = s.Node
+	claim.Node, claim.Revision = s.Node, claim.Revision+1
 	defer signal(s.changed)
 	defer s.workerOf(id).wake()
-	return s.claims.Set(fmt.Sprintf("%s/%d/%d", id, claim.Tenure.Generation, claim.Stage), &claim)
+	return s.claims.Set(fmt.Sprintf("%s/%s/%d", id, s.Node, claim.Stage), &claim)
 }
 
 func (s *Service) updateProgress(id string, change func(*progress)) error {
@@ -175,6 +180,16 @@ func (st standing) self() string {
 // hasOwnGuest reports whether this site's guest of that UUID is the replicated one, or a former one.
 func (st standing) hasOwnGuest() bool { return st.guest != nil && st.claim.WasHeld }
 
+// mustStop reports whether a former guest runs here, or is meant to.
+func (st standing) mustStop() bool {
+	return st.claim.IsFenced() && st.guest != nil && st.guest.IsOwner() && (st.guest.ShouldRun() || st.guest.IsRunning())
+}
+
+// isMoving reports whether the guest has a stored move.
+func (st standing) isMoving() bool {
+	return st.guest != nil && st.guest.State().Record().Operations.Has(operation.OfKind(operation.MoveSite))
+}
+
 func (st standing) name() string {
 	switch {
 	case st.hasOwnGuest():
@@ -187,15 +202,20 @@ func (st standing) name() string {
 
 // isListed reports whether the guest concerns the user, and is more than a generation that must be remembered.
 func (st standing) isListed() bool {
-	return st.progress != nil && (st.site != nil || st.source != nil || st.enabled != nil) || st.guest != nil && st.claim.IsFenced()
+	return st.enabled != nil || st.progress != nil && (st.site != nil || st.source != nil) || st.guest != nil && st.claim.IsFenced()
 }
 
 // isReplicating reports whether the two sites keep a connection about the guest.
 func (st standing) isReplicating() bool {
 	if st.site != nil {
-		return st.enabled != nil && (st.claim.IsOwn || st.claim.Tenure.Holder == offsite.Acceptor)
+		return st.enabled != nil && !st.isOfFormerID() && (st.claim.IsOwn || st.claim.Tenure.Holder == offsite.Acceptor)
 	}
 	return st.source != nil && st.progress != nil
+}
+
+// isOfFormerID reports whether this site has claimed the guest before the other one was removed and added again.
+func (st standing) isOfFormerID() bool {
+	return st.site != nil && st.claim.IsHeld() && st.claim.Tenure.Holder != st.site.ID
 }
 
 func (st standing) rpo() time.Duration {
@@ -212,7 +232,7 @@ func (st standing) rpo() time.Duration {
 func (s *Service) responsibleNode(st standing) string {
 	mustKeepDisks := !st.claim.IsOwn && st.claim.Stage == offsite.Known && st.claim.Tenure.HandoverPoint == ""
 	switch {
-	case st.hasOwnGuest() && (st.source == nil || st.claim.IsHeld() || mustKeepDisks):
+	case st.hasOwnGuest() && (st.source == nil || st.claim.IsHeld() || mustKeepDisks || st.claim.IsFenced() && st.guest.ShouldRun()):
 		return string(st.guest.State().Owner())
 	case st.source != nil:
 		return st.source.Node
@@ -228,6 +248,7 @@ const tick = time.Second
 func (s *Service) Run(ctx context.Context) {
 	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, tick, func() { signal(s.changed) }) })()
 	defer task.Start(ctx, s.maintain)()
+	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, 2*tick, func() { s.takeOverStopped(ctx) }) })()
 	var due []string
 	task.ForEachOn(ctx, func() <-chan struct{} { return s.changed }, func() []string {
 		all, err := s.standings()
@@ -240,12 +261,25 @@ func (s *Service) Run(ctx context.Context) {
 		s.updateAlarms(all)
 		due = nil
 		for _, st := range all {
-			if st.isReplicating() || st.claim.Stage == offsite.Known || st.claim.Stage == offsite.Cleared {
+			if st.isReplicating() || st.claim.Stage == offsite.Known || st.claim.Stage == offsite.Cleared || st.mustStop() {
 				due = append(due, st.id)
 			}
 		}
 		return due
 	}, func(ctx context.Context, id string) { s.workerOf(id).run(ctx) })
+}
+
+// takeOverStopped replaces a lost owner of a stopped guest that still needs one: to end its move, or to receive its points.
+func (s *Service) takeOverStopped(ctx context.Context) {
+	all, _ := s.standings() // Run reports an error
+	for _, st := range all {
+		isNeeded := st.isMoving() || st.hasOwnGuest() && st.claim.IsFenced() && s.responsibleNode(st) == st.guest.OwnerName() && st.isReplicating()
+		if isNeeded && !s.Self.IsDown() && st.guest.TakeoverNode(ctx) == s.Node {
+			if err := st.guest.TakeOverIfStopped(ctx, "it is replicated with site "+st.claim.Site); err != nil {
+				st.guest.Log.Debug("cannot take the stopped guest over", "reason", err)
+			}
+		}
+	}
 }
 
 func signal(c chan struct{}) {

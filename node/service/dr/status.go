@@ -90,6 +90,10 @@ func (s *Service) viewGuest(st standing) api.DRGuest {
 	switch {
 	case st.claim.IsOwn && st.claim.Stage < offsite.Held:
 		view.State = api.DRTakingOver
+	case st.enabled != nil && st.guest != nil && st.site == nil:
+		view.State, view.Problem = api.DRLate, fmt.Sprintf("the site is unknown here; run `vmctl dr site add %s`", view.Site)
+	case st.enabled != nil && st.guest != nil && st.isOfFormerID():
+		view.State, view.Problem = api.DRLate, fmt.Sprintf("the site was added anew; run `vmctl dr enable %s`", view.VM)
 	case !st.isReplicating() || st.rpo() == 0 || st.claim.IsHeld() && st.guest == nil:
 		view.State, view.Problem = api.DREnded, ""
 	case view.Time == nil && view.Problem == "":

@@ -36,6 +36,8 @@ func (w *worker) followClaim(ctx context.Context) {
 		}
 		var err error
 		switch {
+		case st.mustStop():
+			_, err = w.Power.Act(ctx, w.id, api.Kill, api.LifecycleOptions{})
 		case st.claim.IsOwn && st.claim.Stage < offsite.Held:
 			if err = w.takeOver(ctx, st); errors.Is(err, errPointAwaited) {
 				return false, nil
@@ -43,7 +45,9 @@ func (w *worker) followClaim(ctx context.Context) {
 				w.decline(takeoverID(st.claim.Tenure), service.Prefixed("take "+st.name()+" over", err))
 			}
 		case !st.claim.IsOwn && st.claim.Stage == offsite.Known:
-			err = w.release(ctx, st)
+			if err = w.release(ctx, st); errors.Is(err, errLeaseAwaited) {
+				return false, nil
+			}
 		case st.claim.IsFenced() && st.source != nil && st.guest != nil:
 			err = w.removeMoved(ctx, st)
 		}
@@ -84,7 +88,7 @@ func (w *worker) advance(claim offsite.Claim, stage offsite.Stage) error {
 	return w.storeClaim(w.id, claim.At(stage))
 }
 
-// release follows another site's tenure. Unless this site has handed the guest over, it stops the guest and keeps its disks.
+// release follows another site's tenure. Unless this site has handed the guest over, it keeps the guest's disks.
 func (w *worker) release(ctx context.Context, st standing) error {
 	claim, g := st.claim, st.guest
 	if st.hasOwnGuest() {
@@ -96,23 +100,35 @@ func (w *worker) release(ctx context.Context, st standing) error {
 			w.Log.Warn("cannot add the point of a handover to the site's history", "guest", w.id, "error", err)
 		}
 	case claim.Tenure.HandoverPoint == "" && st.hasOwnGuest():
-		if g.ShouldRun() || g.IsRunning() {
-			if _, err := w.Power.Act(ctx, w.id, api.Kill, api.LifecycleOptions{}); err != nil {
-				return err
-			}
-		}
-		name := fmt.Sprint("diverged-", claim.Tenure.Generation)
-		if _, err := w.Snapshots.ShowSnapshot(ctx, w.id, name); err != nil {
-			options := api.SnapshotOptions{Name: name, NoMemory: true, Description: "the disks when site " + claim.Site + " had taken over"}
-			if _, err := w.Snapshots.TakeSnapshot(ctx, w.id, options, func(api.SnapshotProgress) {}); err != nil {
-				return service.Prefixed("keep the disks of "+g.Name(), err)
-			}
+		name, err := w.keepDisks(ctx, st)
+		if err != nil {
+			return err
 		}
 		text := fmt.Sprintf("%s is stopped, because another site has taken it over; snapshot %s keeps what it has written here", g.Name(), name)
 		w.Journal.Record(events.Warning, "dr-released", g.Name(), text)
 	}
-	w.readInbox(ctx, st)
+	if w.readInbox(ctx, st); ctx.Err() != nil {
+		return ctx.Err()
+	}
 	return w.advance(claim, offsite.Released)
+}
+
+var errLeaseAwaited = errors.New("nobody has confirmed yet that this node has the guest's latest disks")
+
+// keepDisks takes a snapshot of the former guest. Without a lease, a failover may have outdated this node's disks.
+func (w *worker) keepDisks(ctx context.Context, st standing) (name string, _ error) {
+	if now := st.guest.State(); !now.HasLease() || now.PendingFailover() != nil {
+		return "", errLeaseAwaited
+	}
+	name = fmt.Sprint("diverged-", st.claim.Tenure.Generation)
+	if _, err := w.Snapshots.ShowSnapshot(ctx, w.id, name); err == nil {
+		return name, nil
+	}
+	options := api.SnapshotOptions{Name: name, NoMemory: true, Description: "the disks when site " + st.claim.Site + " had taken over"}
+	if _, err := w.Snapshots.TakeSnapshot(ctx, w.id, options, func(api.SnapshotProgress) {}); err != nil {
+		return "", service.Prefixed("keep the disks of "+st.guest.Name(), err)
+	}
+	return name, nil
 }
 
 // importHandoverPoint makes the guest's last state at this site a part of its history, and the base of the next transfer.
@@ -195,6 +211,12 @@ func (w *worker) clear(ctx context.Context, st standing) error {
 		return err
 	}
 	if st.guest != nil {
+		// No release has seen a guest that was restored afterwards, and a source's history may lack the point of the handover.
+		if st.claim.Former == nil || st.source != nil && st.claim.Tenure.HandoverPoint == "" {
+			if err := w.keepDisksOnOwner(ctx, st); err != nil {
+				return err
+			}
+		}
 		// The claim names the node that goes on once the guest has no owner.
 		if err := w.advance(st.claim, offsite.Known); err != nil {
 			return err
@@ -209,6 +231,20 @@ func (w *worker) clear(ctx context.Context, st standing) error {
 		err = api.Errorf(api.Unreachable, "another node or the third vote has not yet acknowledged the removal of its former disks")
 	}
 	return err
+}
+
+// keepDisksOnOwner takes the snapshot of a former guest that any node of this site may own.
+func (w *worker) keepDisksOnOwner(ctx context.Context, st standing) error {
+	name := fmt.Sprint("replaced-", st.claim.Tenure.Generation)
+	if _, err := w.Snapshots.ShowSnapshot(ctx, w.id, name); err == nil {
+		return nil
+	}
+	options := api.SnapshotOptions{Name: name, NoMemory: true, Description: "the disks before a recovery point replaced them"}
+	if _, err := w.Agent.TakeSnapshot(ctx, w.id, options, func(api.SnapshotProgress) error { return nil }); err != nil {
+		return service.Prefixed("keep the former disks", err)
+	}
+	w.Journal.Record(events.Warning, "dr-released", st.name(), fmt.Sprintf("snapshot %s keeps the former disks of %s", name, st.name()))
+	return nil
 }
 
 func (st standing) checkUUIDIsOurs() error {
@@ -294,8 +330,12 @@ func (s *Service) checkRunnable(ctx context.Context, st standing, snap snapshot.
 			return api.Errorf(api.Unreachable, "%s: node %s must answer, so that the guest's former disks can be removed", attempt, node)
 		}
 	}
+	// The other site has written the spec, so it reaches QEMU only after the checks of a new guest.
+	spec = snapshots.InstantRestoreSpec(snap)
 	host, _ := s.Hardware.For(ctx, spec)
-	spec.Accel, spec.Protection = specs.AccelAuto, specs.Protection{Level: specs.ProtectNone}
+	if err := spec.WithDefaults(host).Problems(host).Err(spec.Name); err != nil {
+		return api.Errorf(api.Usage, "%s: %v", attempt, err)
+	}
 	if err := s.Hardware.DryRun.Check(ctx, spec.WithDefaults(host)); err != nil || force {
 		return err
 	}

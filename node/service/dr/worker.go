@@ -20,6 +20,8 @@ type worker struct {
 	receiving sync.Mutex    // held while the inbox is changed
 	outbox    outbox        // guarded by sending
 
+	reportedRunning time.Time // when the other site last said that it runs the guest; guarded by claimMu
+
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced by wake
 	now     workerState
@@ -28,8 +30,7 @@ type worker struct {
 type workerState struct {
 	session      *offsite.Session // the one that replicates, or nil
 	sessionEnded chan struct{}    // closed once it has stored all that it has received
-	contact      *offsite.Session // the last one of any purpose
-	theirs       offsite.Status   // the last status on contact
+	theirs       offsite.Status   // the last status, on a session of any purpose
 
 	newest, incomplete string // of the inbox
 	problems           [problemKinds]string

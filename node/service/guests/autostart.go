@@ -9,6 +9,7 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/task"
 	"vmctl/vm/wait"
 )
@@ -95,6 +96,9 @@ func (p *Power) autostart(ctx context.Context, g *guest.Guest, host string) erro
 	now := g.State()
 	spec := now.Record().Spec
 	if !spec.Autostart || spec.Recovery.Home != host || !now.IsOwner() || now.Removed() || now.ShouldRun() {
+		return nil
+	}
+	if now.Record().Operations.Has(operation.OfKind(operation.MoveSite)) || g.CheckHeld() != nil { // a move that is undone starts it
 		return nil
 	}
 	p.startMu.Lock()

@@ -200,6 +200,9 @@ func (p *Power) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool, t
 	if failure == "" {
 		failure = "it did not run after " + timeout.String()
 	}
+	if g.WaitsForOtherSite() {
+		return api.Errorf(api.Unsafe, "%s", failure).WithHint("It starts when that site answers. `vmctl vm stop %s` ends the waiting.", g.Name())
+	}
 	if !wanted {
 		if err := p.kill(context.WithoutCancel(ctx), g, 0); err != nil {
 			p.Log.Warn("cannot undo a failed start", "error", err)

@@ -126,7 +126,7 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 		if snap, err = c.snapshots.fetch(ctx, snap); err != nil {
 			return work, snapshotError("clone "+vmName, err)
 		}
-		op.Record.Resume = &operation.SavedMemory{Key: snap.Key, Name: snap.Name}
+		op.Record.Resume, spec.Attachments = &operation.SavedMemory{Key: snap.Key, Name: snap.Name}, snap.Spec.Attachments
 	}
 	v, err := c.creator.CreateGuestFromExactSpec(ctx, spec, options.Force, c.diskWriter(snap, spec, &work, progress))
 	if err != nil {

@@ -121,7 +121,11 @@ func TestNotStartedError(t *testing.T) {
 func TestCloneIsNotApartFromItself(t *testing.T) {
 	var template snapshot.Snapshot
 	template.Spec.Recovery.ApartFrom = []string{"db1", "db2"}
+	template.Spec.Attachments = []specs.Attachment{{Name: "stored1"}}
 	clone, err := cloneSpec(t.Context(), storedSnapshot{Snapshot: template}, "db1", t.TempDir())
+	if len(clone.Attachments) > 0 {
+		t.Error("a clone boots with a disk that was attached to the original")
+	}
 	if err != nil || !slices.Equal(clone.Recovery.ApartFrom, []string{"db2"}) || template.Spec.Recovery.ApartFrom[0] != "db1" {
 		t.Errorf("the clone stays apart from %q, its template from %q: %v", clone.Recovery.ApartFrom, template.Spec.Recovery.ApartFrom, err)
 	}

@@ -107,6 +107,9 @@ func (c *Cloner) RecreateDeletedGuest(ctx context.Context, snapshotID, name stri
 		if spec.NICs, spec.CloudInit = snap.Spec.NICs, snap.Spec.CloudInit; uuidFree {
 			spec.UUID = snap.VM
 		}
+		if op.Record.Resume != nil {
+			spec.Attachments = snap.Spec.Attachments
+		}
 	}, &work, progress)
 	if err != nil {
 		return work, snapshotError("restore "+name, err)
@@ -268,12 +271,7 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snap
 	if err != nil {
 		return v, err
 	}
-	spec.Accel, spec.Protection = specs.AccelAuto, specs.Protection{Level: specs.ProtectNone}
-	if spec.Restart.OnCrash == specs.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which start only once the disks are complete
-		if spec.Restart.OnCrash = ""; spec.Restart.SilenceSeconds != 0 { // a hang timeout needs an action
-			spec.Restart.OnCrash = specs.OnCrashReboot
-		}
-	}
+	spec = unprotected(spec)
 	var unfiltered []string
 	if sameIdentity {
 		spec.NICs, spec.CloudInit, spec.Devices = snap.Spec.NICs, snap.Spec.CloudInit, snap.Spec.Devices
@@ -286,6 +284,9 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snap
 		spec.UUID = snap.VM
 	} else {
 		op.Record.Resume = nil // the memory belongs to the other UUID
+	}
+	if op.Record.Resume != nil {
+		spec.Attachments = snap.Spec.Attachments
 	}
 	var preallocated []string
 	for i, d := range spec.Disks {
@@ -330,21 +331,7 @@ const maxBootFileSize = 2 << 30
 // cloneSpec returns the spec of a new guest with the snapshot's hardware, and writes the snapshot's
 // boot files to dir.
 func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (specs.Spec, error) {
-	spec := snap.Spec
-	spec.Name, spec.UUID, spec.Recovery.Home, spec.CloudInit = name, "", "", snap.Spec.CloudInit.ForClonedGuest()
-	spec.Disks, spec.NICs = nil, append([]specs.NIC{}, snap.Spec.NICs...)
-	spec.Devices, spec.Template, spec.OriginalName = spec.EmptyPorts(), false, ""
-	spec.Recovery.ApartFrom = slices.DeleteFunc(slices.Clone(spec.Recovery.ApartFrom), func(other string) bool { return other == name })
-	spec.CDROMs = specs.WithoutCDMedia(spec.CDROMs) // snapshots do not include CD images
-	for i := range spec.NICs {
-		spec.NICs[i].MAC = ""
-	}
-	for i, d := range snap.Disks {
-		diskSpec := snap.Spec.Disks[i] // start from the snapshot's disk spec: QEMU loads the saved device state only if the disk keeps its bus address
-		diskSpec.Name, diskSpec.Size, diskSpec.Format, diskSpec.Path, diskSpec.Image = d.Name, specs.Size(d.Size), specs.FormatRaw, "", ""
-		diskSpec.Volume = "" // it belongs to the original
-		spec.Disks = append(spec.Disks, diskSpec)
-	}
+	spec := cloneHardware(snap.Snapshot, name)
 	for part, path := range map[string]*string{snapshot.KernelPartName: &spec.Kernel, snapshot.InitrdPartName: &spec.Initrd} {
 		if *path == "" {
 			continue
@@ -360,6 +347,45 @@ func cloneSpec(ctx context.Context, snap storedSnapshot, name, dir string) (spec
 		}
 	}
 	return spec, nil
+}
+
+// cloneHardware returns a snapshot's spec without what belongs to the original, or to its host.
+func cloneHardware(snap snapshot.Snapshot, name string) specs.Spec {
+	spec := snap.Spec
+	spec.Name, spec.UUID, spec.Recovery.Home, spec.CloudInit = name, "", "", snap.Spec.CloudInit.ForClonedGuest()
+	spec.Attachments = nil // only a guest that resumes needs them, and one that boots could mount them instead of its own disks
+	spec.Disks, spec.NICs = nil, append([]specs.NIC{}, snap.Spec.NICs...)
+	spec.Devices, spec.Template, spec.OriginalName = spec.EmptyPorts(), false, ""
+	spec.Recovery.ApartFrom = slices.DeleteFunc(slices.Clone(spec.Recovery.ApartFrom), func(other string) bool { return other == name })
+	spec.CDROMs = specs.WithoutCDMedia(spec.CDROMs) // snapshots do not include CD images
+	for i := range spec.NICs {
+		spec.NICs[i].MAC = ""
+	}
+	for i, d := range snap.Disks {
+		diskSpec := snap.Spec.Disks[i] // start from the snapshot's disk spec: QEMU loads the saved device state only if the disk keeps its bus address
+		diskSpec.Name, diskSpec.Size, diskSpec.Format, diskSpec.Path, diskSpec.Image = d.Name, specs.Size(d.Size), specs.FormatRaw, "", ""
+		diskSpec.Volume = "" // it belongs to the original
+		spec.Disks = append(spec.Disks, diskSpec)
+	}
+	return spec
+}
+
+// unprotected returns the spec that a guest has while its disks are streamed.
+func unprotected(spec specs.Spec) specs.Spec {
+	spec.Accel, spec.Protection = specs.AccelAuto, specs.Protection{Level: specs.ProtectNone}
+	if spec.Restart.OnCrash == specs.OnCrashResumeCheckpoint { // resuming after a crash needs checkpoints, which start only once the disks are complete
+		if spec.Restart.OnCrash = ""; spec.Restart.SilenceSeconds != 0 { // a hang timeout needs an action
+			spec.Restart.OnCrash = specs.OnCrashReboot
+		}
+	}
+	return spec
+}
+
+// InstantRestoreSpec returns the spec that an instant restore would create, for checks. The snapshot's disks must match its spec.
+func InstantRestoreSpec(snap snapshot.Snapshot) specs.Spec {
+	spec := unprotected(cloneHardware(snap, snap.Spec.Name))
+	spec.NICs, spec.CloudInit = snap.Spec.NICs, snap.Spec.CloudInit
+	return spec
 }
 
 // clonePrefix starts the names of the temporary directories that hold boot files while a clone is

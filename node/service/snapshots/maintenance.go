@@ -38,10 +38,7 @@ func (s *Stores) Run(ctx context.Context) {
 		if err := s.syncCopies(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, errUnreachable) {
 			s.Log.Warn("cannot copy snapshots of protected guests to their partners; will retry", "error", err)
 		}
-		if !s.needsPrune.Swap(false) {
-			return
-		}
-		if err := s.prune(ctx); err != nil && ctx.Err() == nil {
+		if err := s.pruneIfDue(ctx); err != nil && ctx.Err() == nil {
 			s.Log.Warn("cannot free the space of removed snapshots", "error", err)
 		}
 	})
@@ -115,11 +112,23 @@ func (s *Stores) isInUse(snap storedSnapshot) bool {
 	return restore != nil && restore.Snapshot == snap.Key
 }
 
+func (s *Stores) pruneIfDue(ctx context.Context) error {
+	if s.needsPrune.Swap(false) || s.pointGarbage.isDue() {
+		return s.prune(ctx)
+	}
+	store, err := s.Local.Open(ctx)
+	if err != nil {
+		return err
+	}
+	return store.FinishPrune(ctx)
+}
+
 func (s *Stores) prune(ctx context.Context) error {
 	store, err := s.Local.Open(ctx)
 	if err != nil {
 		return err
 	}
+	s.pointGarbage.reset()
 	freed, err := store.Prune(ctx)
 	for _, key := range snapshot.UnreadableSnapshotKeys(err) {
 		s.Journal.Record(events.Warning, "snapshot-damaged", "", damagedText(s.Node, key))

@@ -1,10 +1,12 @@
 package snapshots
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"vmctl/node/api"
@@ -61,21 +63,43 @@ func IsUnchanged(g *guest.Guest, snap snapshot.Snapshot) bool {
 		slices.EqualFunc(spec.Disks, snap.Files, isSame)
 }
 
-// RemoveRecoveryPoint removes a point from this node's store. A prune reads all hash trees, so it waits until the removed
-// points have left a twentieth of the guest's data behind, or for an hour.
-func (s *Stores) RemoveRecoveryPoint(ctx context.Context, point snapshot.Snapshot) error {
+// RemoveRecoveryPoint removes a point from this node's store. If another point of the guest stays, little data becomes free.
+func (s *Stores) RemoveRecoveryPoint(ctx context.Context, point snapshot.Snapshot, isLast bool) error {
 	store, err := s.Local.Open(ctx)
-	if err != nil {
-		return err
+	if err == nil {
+		err = store.Remove(ctx, point.Key)
 	}
-	s.pointGarbage.Lock()
-	defer s.pointGarbage.Unlock()
-	garbage := &s.pointGarbage
-	if garbage.bytes += point.AddedBytes; garbage.bytes > max(point.Bytes/20, int64(256*specs.MiB)) || time.Since(garbage.pruned) > time.Hour {
-		garbage.bytes, garbage.pruned = 0, time.Now()
-		defer s.SchedulePrune()
+	if s.pointGarbage.add(point); isLast {
+		s.SchedulePrune()
 	}
-	return store.Remove(ctx, point.Key)
+	return err
+}
+
+// pointGarbage is what removed recovery points have left since the last prune.
+type pointGarbage struct {
+	mu           sync.Mutex
+	bytes        int64
+	largestGuest int64
+	since        time.Time
+}
+
+func (g *pointGarbage) add(point snapshot.Snapshot) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.bytes, g.largestGuest, g.since = g.bytes+point.AddedBytes, max(g.largestGuest, point.Bytes), cmp.Or(g.since, time.Now())
+}
+
+// isDue waits for a twentieth of the largest guest's data, or for an hour, because a prune reads all hash trees.
+func (g *pointGarbage) isDue() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.bytes > max(g.largestGuest/20, int64(256*specs.MiB)) || g.bytes > 0 && time.Since(g.since) > time.Hour
+}
+
+func (g *pointGarbage) reset() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.bytes, g.since = 0, time.Time{}
 }
 
 // OpenStoreOf returns the snapshot store of any node.

@@ -66,6 +66,10 @@ func (r *Restorer) RestoreSnapshot(ctx context.Context, vmName, snapshotName str
 	if err := g.RefuseIf(ctx, "restore", guest.InTransition); err != nil {
 		return work, err
 	}
+	resumes := snap.Memory && !options.NoMemory && !g.Spec().Template
+	if !resumes {
+		snap.Spec.Attachments = nil // a guest that boots could mount them instead of its own disks
+	}
 	if keys := specs.ChangedKeys(g.Spec(), restoredSpec(g.Spec(), snap.Spec)); len(specs.Differences(g.Spec(), restoredSpec(g.Spec(), snap.Spec))) > 0 {
 		effect := fmt.Sprintf("restore %s: snapshot %s would undo changes of its settings (%s)", g.Name(), snap.Name, strings.Join(keys, ", "))
 		if err := api.RequireAdmin(ctx, effect); err != nil {
@@ -75,7 +79,6 @@ func (r *Restorer) RestoreSnapshot(ctx context.Context, vmName, snapshotName str
 	if err := r.hardware.CheckHostNetwork("restore "+g.Name(), snap.Spec, options.Force); err != nil {
 		return work, err
 	}
-	resumes := snap.Memory && !options.NoMemory && !g.Spec().Template
 	if missing := r.hardware.MissingDevices(g.Spec()); missing != "" && (resumes || g.ShouldRun()) {
 		return work, api.Errorf(api.Conflict, "restore %s: it would not start afterwards: %s", g.Name(), missing).
 			WithHint("Nothing was changed. Plug the device in, or stop the guest and restore with --no-memory.")

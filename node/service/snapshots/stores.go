@@ -28,11 +28,7 @@ type Stores struct {
 	needsPrune atomic.Bool  // the store may hold unreferenced data
 	syncMu     sync.Mutex   // held during syncCopies
 
-	pointGarbage struct { // what the removed recovery points have left since the last prune
-		sync.Mutex
-		bytes  int64
-		pruned time.Time
-	}
+	pointGarbage pointGarbage
 }
 
 // NewStores returns the Stores of a node whose own store is local.

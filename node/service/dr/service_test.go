@@ -1,0 +1,188 @@
+package dr
+
+import (
+	"context"
+	"errors"
+	"net"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/offsite"
+	"vmctl/node/operation"
+	"vmctl/node/records"
+	"vmctl/node/service/agenttest"
+	"vmctl/node/task"
+	"vmctl/snapshot"
+	"vmctl/vm/specs"
+)
+
+// shop is a node that replicates the stopped guest till to the site hq, which has no host that could answer.
+type shop struct {
+	*agenttest.Agent
+	dr *Service
+	id string
+}
+
+func withShop(t *testing.T, test func(*testing.T, shop)) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) { test(t, newShop(n)) })
+}
+
+func newShop(n *agenttest.Agent) shop {
+	spec := agenttest.Spec("till", specs.ProtectNone)
+	spec.Autostart = true
+	s := shop{n, New(n.T.Context(), n.Base, n.DB, Deps{Power: n.Power, Capacity: n.Capacity, Hardware: n.Hardware}), n.MustCreate(spec)}
+	n.Guests.SetStartGate(s.dr)
+	n.Must(s.dr.sites.Set("hq", &records.DRSite{ID: "shop"}))
+	n.Must(s.dr.enable(s.id, "till", records.DRGuest{RPO: time.Minute}))
+	return s
+}
+
+func (s shop) claim(generation uint64, stage offsite.Stage, wasHeld bool) {
+	tenure := offsite.Tenure{Generation: generation, Holder: [2]string{offsite.Acceptor, "shop"}[generation%2]}
+	s.Must(s.dr.storeClaim(s.id, offsite.Claim{Tenure: tenure, Stage: stage, Site: "hq", IsOwn: generation%2 == 1, WasHeld: wasHeld}))
+}
+
+// hear lets the shop hear a status, on a new session.
+func (s shop) hear(theirs offsite.Status) {
+	near, far := net.Pipe()
+	ours, hq := offsite.NewSession(s.T.Context(), near), offsite.NewSession(s.T.Context(), far)
+	defer ours.Close()
+	defer hq.Close()
+	go func() { _ = hq.SendStatus(theirs) }()
+	_, err := ours.AwaitGreeting()
+	s.Must(err)
+	_, err = s.dr.workerOf(s.id).hear("hq", ours)
+	s.Must(err)
+}
+
+func TestAutostartSkipsAGuestThatLeaves(t *testing.T) {
+	for name, leave := range map[string]func(shop){
+		"moved": func(s shop) { s.claim(2, offsite.Released, true) },
+		"committed": func(s shop) {
+			s.claim(1, offsite.Held, true)
+			s.dr.clearances.permit(s.id)
+			s.Must(s.Guests.Get(s.id).UpdateOwnedRecord(func(r *records.Guest) {
+				r.Operations = append(r.Operations, operation.Record{ID: "move", Kind: operation.MoveSite, Committed: true})
+			}))
+		},
+	} {
+		withShop(t, func(t *testing.T, s shop) {
+			leave(s)
+			s.Must(s.Self.RecordAutostartDone("former boot"))
+			defer task.Start(t.Context(), func(ctx context.Context) { s.Power.Autostart(ctx, "this boot") })()
+			if synctest.Wait(); s.Guests.Get(s.id).ShouldRun() {
+				t.Errorf("%s: the guest starts with its host", name)
+			}
+		})
+	}
+}
+
+func TestFormerGuestIsStoppedAtEveryStage(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		s.claim(1, offsite.Held, true)
+		s.dr.clearances.permit(s.id)
+		s.Must(s.Do("till", api.Start))
+		s.claim(2, offsite.Released, true) // by a former owner
+		defer task.Start(t.Context(), s.dr.workerOf(s.id).followClaim)()
+		if time.Sleep(tick); s.QEMU.Running() != 0 {
+			t.Error("the guest runs at both sites")
+		}
+	})
+}
+
+func TestRestoredGuestIsFenced(t *testing.T) {
+	withShop(t, func(_ *testing.T, s shop) {
+		s.claim(2, offsite.Released, false)
+		s.hear(offsite.Status{Tenure: offsite.Tenure{Generation: 2, Holder: offsite.Acceptor}})
+		s.WantRefusal(s.Do("till", api.Start), api.Unsafe, "would run twice")
+	})
+}
+
+func TestStartWaitsForTheOtherSite(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		s.claim(1, offsite.Held, true)
+		s.Must(s.dr.sites.Set("hq", nil))
+		s.WantRefusal(s.Do("till", api.Start), api.Unsafe, "has not confirmed")
+		s.dr.clearances.permit(s.id)
+		if time.Sleep(5 * tick); s.QEMU.Running() != 1 {
+			t.Error("the start was given up")
+		}
+	})
+}
+
+func TestStatusNamesWhatAJoinHasDropped(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		s.claim(1, offsite.Held, true)
+		s.Must(s.dr.progress.Set(s.id, nil))
+		for command, site := range map[string]*records.DRSite{"dr site add hq": nil, "dr enable till": {ID: "another"}} {
+			s.Must(s.dr.sites.Set("hq", site))
+			if copies := s.dr.Copies(); len(copies) != 1 || copies[0].State != api.DRLate || !strings.Contains(copies[0].Problem, command) {
+				t.Errorf("%+v does not say to run %s", copies, command)
+			}
+		}
+	})
+}
+
+func TestClaimsDoNotMultiply(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		for generation := range uint64(20) {
+			s.hear(offsite.Status{Tenure: offsite.Tenure{Generation: 2*generation + 2, Holder: offsite.Acceptor}})
+		}
+		claims, err := s.dr.claims.All()
+		if s.Must(err); len(claims) != 1 || s.dr.Copies()[0].Generation != 40 {
+			t.Errorf("the claims are %v", claims)
+		}
+	})
+}
+
+func TestPromotionRemembersAColdStart(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		s.claim(2, offsite.Released, false)
+		began := time.Now()
+		time.Sleep(inFlight + tick)
+		s.hear(offsite.Status{IsRunning: true})
+		s.hear(offsite.Status{}) // another session is behind
+		_, _, err := s.dr.workerOf(s.id).claimByForce(t.Context(), began, api.DRPromoteOptions{}, offsite.Mapping{})
+		s.WantRefusal(err, api.Unsafe, "runs there")
+	})
+}
+
+func TestSpecOfTheOtherSiteIsValidated(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		point := snapshot.Snapshot{Record: snapshot.Record{Spec: agenttest.Spec("web", specs.ProtectNone)}}
+		point.Spec.Disks = nil
+		s.Must(s.dr.checkRunnable(t.Context(), standing{}, point, true))
+		point.Spec.Machine = "q35,firmware=/etc/hostname"
+		s.WantRefusal(s.dr.checkRunnable(t.Context(), standing{}, point, true), api.Usage, "machine")
+	})
+}
+
+func TestLeavingNodeSpeaksOnlyForItsGuests(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		s := newShop(n)
+		s.claim(1, offsite.Held, true)
+		s.id = n.AddPeerGuest(agenttest.Spec("db", specs.ProtectNone))
+		s.Must(s.dr.enable(s.id, "db", records.DRGuest{RPO: time.Minute}))
+		s.claim(2, offsite.Released, true)
+		n.Must(n.Membership.Leave(t.Context()))
+		if copies := s.dr.Copies(); len(copies) != 1 || copies[0].VM != "till" {
+			t.Errorf("the node replicates %+v", copies)
+		}
+	})
+}
+
+func TestDisksAreKeptOnlyUnderALease(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		s := newShop(n)
+		s.id = n.AddPeerGuest(agenttest.Spec("db", specs.ProtectRestart))
+		s.claim(2, offsite.Known, true)
+		st, err := s.dr.standingOf(s.id)
+		s.Must(err)
+		if err := s.dr.workerOf(s.id).release(t.Context(), st); !errors.Is(err, errLeaseAwaited) {
+			t.Errorf("a node without the lease releases the guest: %v", err)
+		}
+	})
+}
