@@ -20,7 +20,8 @@ var layers = []string{
 	"node/cli node/e2e",
 	"packaging",
 	"node node/witness node/apply",
-	"node/monitor node/service/agenttest node/service/backup node/service/dr node/service/selfcheck node/service/transfer node/service/upgrades",
+	"node/monitor node/service/agenttest node/service/attachments node/service/backup node/service/dr " +
+		"node/service/selfcheck node/service/transfer node/service/upgrades",
 	"node/service/snapshots",
 	"node/service/balance node/service/disks node/service/migration",
 	"node/service/guests",

@@ -25,6 +25,7 @@ import (
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/service"
+	"vmctl/node/service/attachments"
 	"vmctl/node/service/backup"
 	"vmctl/node/service/balance"
 	"vmctl/node/service/capacity"
@@ -130,7 +131,6 @@ type parts struct {
 	remover   *guests.Remover
 	targets   *backup.Targets
 	console   *web.Server
-	disks     *disks.Editor
 	snapshots *snapshots.Service
 	cloner    *snapshots.Cloner
 }
@@ -329,7 +329,6 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	p.creator = guests.NewCreator(n.base, n.db, n.hardware, p.capacity, n.devices, p.storage, p.topology, p.viewer, p.remover)
 	p.editor = guests.NewEditor(n.base, n.hardware, p.capacity, n.devices, p.topology, p.viewer)
 	diskEditor := disks.NewEditor(n.base, p.pools, n.hardware, p.capacity, p.storage, p.editor, p.viewer)
-	p.disks = diskEditor
 	diskMover := disks.NewMover(n.base, p.pools, n.hardware, p.capacity, p.storage, p.topology)
 	p.migrator = migration.NewMigrator(n.base, n.core, n.hardware, p.capacity, p.storage, p.uplinks, p.topology, p.power)
 	n.drainer = migration.NewDrainer(n.base, p.capacity, p.uplinks, p.topology, p.migrator, n.config.ShutdownTimeout, n.config.Host)
@@ -386,7 +385,7 @@ func (n *Node) wireOtherSites(ctx context.Context, p *parts) error {
 		Pools: p.pools, Hardware: n.hardware, Capacity: p.capacity, Topology: p.topology, Power: p.power, Snapshots: p.snapshots, Cloner: p.cloner,
 		Agent: api.NewClient(n.APISocketPath()), ForeignBackups: p.targets.NewestForeign,
 	})
-	attacher := disks.NewAttacher(p.disks, p.snapshots, p.targets, sites)
+	attacher := attachments.NewAttacher(n.base, p.editor, p.snapshots, p.targets, sites)
 	n.backend.DR, n.backend.Attacher = sites, attacher
 	p.viewer.DR, p.repos.OpenOther, p.console.SourceOfToken = sites, sites.OpenStore, sites.SourceOfToken
 	n.base.Guests.SetStartGate(sites)

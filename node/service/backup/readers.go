@@ -9,7 +9,7 @@ import (
 	"vmctl/vm/specs"
 )
 
-// FindStored implements disks.Archive.
+// FindStored implements attachments.Archive.
 func (ts *Targets) FindStored(ctx context.Context, g *guest.Guest, reference string) (found []snapshots.Stored, err error) {
 	if targets, err := ts.catalog.targets(); err != nil || len(targets) == 0 {
 		return nil, err
@@ -26,7 +26,7 @@ func (ts *Targets) FindStored(ctx context.Context, g *guest.Guest, reference str
 	return found, err
 }
 
-// OpenAttached implements disks.Archive.
+// OpenAttached implements attachments.Archive.
 func (ts *Targets) OpenAttached(ctx context.Context, a specs.Attachment) (*snapshots.DiskReader, error) {
 	target, err := ts.catalog.target(a.Store)
 	if a.Store == "" || err != nil {

@@ -129,7 +129,7 @@ func (d *openDisk) close() {
 	}
 }
 
-// FindStored implements disks.Archive. It searches the points on this node, and those of g at the other site.
+// FindStored implements attachments.Archive. It searches the points on this node, and those of g at the other site.
 func (s *Service) FindStored(ctx context.Context, g *guest.Guest, reference string) (found []snapshots.Stored, failure error) {
 	all, err := s.standings()
 	if err != nil || len(reference) < snapshots.MinIDPrefix {
@@ -155,7 +155,7 @@ func (s *Service) FindStored(ctx context.Context, g *guest.Guest, reference stri
 	return found, failure
 }
 
-// OpenAttached implements disks.Archive.
+// OpenAttached implements attachments.Archive.
 func (s *Service) OpenAttached(ctx context.Context, a specs.Attachment) (*snapshots.DiskReader, error) {
 	site, isPoint := strings.CutPrefix(a.Store, storePrefix)
 	if !isPoint {

@@ -84,7 +84,7 @@ func OpenDiskReader(ctx context.Context, store *snapshot.Store, snapshotKey, dis
 	}}, nil
 }
 
-// FindStored implements disks.Archive.
+// FindStored implements attachments.Archive.
 func (s *Service) FindStored(ctx context.Context, g *guest.Guest, reference string) (found []Stored, _ error) {
 	list, err := s.list(ctx)
 	for _, snap := range list {
@@ -95,7 +95,7 @@ func (s *Service) FindStored(ctx context.Context, g *guest.Guest, reference stri
 	return found, err
 }
 
-// OpenAttached implements disks.Archive.
+// OpenAttached implements attachments.Archive.
 func (s *Service) OpenAttached(ctx context.Context, a specs.Attachment) (*DiskReader, error) {
 	if a.Store != "" {
 		return nil, nil

@@ -1,18 +1,15 @@
-package disks
+package attachments
 
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/operation"
 	"vmctl/node/service"
@@ -35,14 +32,15 @@ type Archive interface {
 
 // Attacher attaches stored disks to guests, and serves them to QEMU.
 type Attacher struct {
-	*Editor
+	service.Base
+	editor   *guests.Editor
 	archives []Archive
 	planned  sync.Map // the servedDisks that no spec has yet
 }
 
 // NewAttacher returns an Attacher. The first archive that has a snapshot provides it.
-func NewAttacher(editor *Editor, archives ...Archive) *Attacher {
-	return &Attacher{Editor: editor, archives: archives}
+func NewAttacher(base service.Base, editor *guests.Editor, archives ...Archive) *Attacher {
+	return &Attacher{Base: base, editor: editor, archives: archives}
 }
 
 // Attach implements api.DiskAttacher.
@@ -153,8 +151,8 @@ func (at *Attacher) Run(ctx context.Context) {
 		slot, _ := slots.LoadOrStore(socket, new(sync.Mutex))
 		slot.(*sync.Mutex).Lock()
 		defer slot.(*sync.Mutex).Unlock()
-		device := &attachedDevice{Attacher: at, ctx: ctx, guest: g, disk: disk.Attachment}
-		defer func() { device.drop(device.reader) }()
+		device := newDevice(ctx, at, g, disk.Attachment)
+		defer func() { device.drop(device.reader.Load()) }()
 		for ; ctx.Err() == nil; wait.Sleep(ctx, time.Second) {
 			listener, err := nbd.ListenForQEMU(socket)
 			if err == nil {
@@ -166,75 +164,3 @@ func (at *Attacher) Run(ctx context.Context) {
 		}
 	})
 }
-
-// readTimeout is short, because every pause of the guest waits for the reads in progress.
-const readTimeout = 15 * time.Second
-
-// attachedDevice implements nbd.Device. Unlike the guest's own disks, it reports an error rather than wait.
-type attachedDevice struct {
-	*Attacher
-	ctx   context.Context
-	guest *guest.Guest
-	disk  specs.Attachment
-
-	mu       sync.Mutex
-	reader   *snapshots.DiskReader // nil until the first read, and after a failure
-	failure  error                 // of the last attempt to open it
-	failedAt time.Time
-}
-
-func (d *attachedDevice) Size() int64 { return int64(d.disk.Size) }
-
-func (d *attachedDevice) ReadAt(p []byte, offset int64) (_ int, err error) {
-	ctx, cancel := context.WithTimeout(d.ctx, readTimeout)
-	defer cancel()
-	for attempt := 0; attempt < 2 && ctx.Err() == nil; attempt++ { // a connection may have been lost since the last read
-		var reader *snapshots.DiskReader
-		if reader, err = d.get(ctx); err == nil {
-			if err = reader.Read(ctx, p, offset); err == nil {
-				return len(p), nil
-			}
-			d.drop(reader)
-		}
-	}
-	if d.ctx.Err() != nil { // QEMU repeats the request to the next agent
-		return 0, nbd.ErrCloseWithoutReply
-	}
-	text := fmt.Sprintf("%s cannot read its attached disk %s: %s", d.guest.Name(), d.disk.Name, events.JoinLines(fmt.Sprint(err)))
-	d.Journal.RecordThrottled(events.Warning, "attached-disk-failed", d.guest.Name(), text)
-	return 0, errors.Join(syscall.EIO, err)
-}
-
-// get opens the disk within a read's deadline. The reads that have queued behind a failure share it.
-func (d *attachedDevice) get(read context.Context) (*snapshots.DiskReader, error) {
-	asked := time.Now()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.reader == nil && d.failedAt.After(asked) {
-		return nil, d.failure
-	} else if d.reader == nil {
-		ctx, cancel := context.WithCancel(d.ctx) // the reader may keep it
-		release := context.AfterFunc(read, cancel)
-		reader, err := d.open(ctx, d.disk)
-		if release(); err != nil {
-			cancel()
-			d.failure, d.failedAt = err, time.Now()
-			return nil, err
-		}
-		d.reader = &snapshots.DiskReader{Read: reader.Read, Close: func() { reader.Close(); cancel() }}
-	}
-	return d.reader, nil
-}
-
-func (d *attachedDevice) drop(reader *snapshots.DiskReader) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if reader != nil && d.reader == reader {
-		reader.Close()
-		d.reader = nil
-	}
-}
-
-func (*attachedDevice) WriteAt([]byte, int64) (int, error) { return 0, syscall.EPERM }
-func (*attachedDevice) Discard(int64, int64, bool) error   { return syscall.EPERM }
-func (*attachedDevice) Flush() error                       { return nil }
