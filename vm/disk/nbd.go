@@ -103,8 +103,9 @@ func (t QEMUImg) ZeroRanges(ctx context.Context, path string, ranges [][2]int64)
 		}
 	}
 	out := sandbox.Output{Limit: commands.Len() + sandbox.MessageLimit} // a prompt is shorter than its command, so the first failure fits
+	// The image is new, so one sync at the end replaces several for each table.
 	err = sandbox.Tool{
-		Program: t.sibling("qemu-io"), Args: []string{"json:" + string(file)}, Access: sandbox.Access{Write: []string{path}},
+		Program: t.sibling("qemu-io"), Args: []string{"-t", "unsafe", "json:" + string(file)}, Access: sandbox.Access{Write: []string{path}},
 		Stdin: &commands, Stdout: &out, Stderr: &out,
 	}.Run(ctx)
 	// qemu-io exits with status 0 even if a command fails.
