@@ -21,6 +21,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/transport"
+	"vmctl/store/durable"
 	"vmctl/vm/parse"
 )
 
@@ -81,7 +82,7 @@ func loadOrCreateKey(keyFile string) (crypto.Signer, error) {
 	if err != nil {
 		return nil, err
 	}
-	return key, os.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600)
+	return key, writePEM(keyFile, "PRIVATE KEY", secret, 0o600)
 }
 
 func (s *Server) writeSelfSigned(certFile, keyFile string) error {
@@ -108,7 +109,7 @@ func (s *Server) writeSelfSigned(certFile, keyFile string) error {
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(certFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed}), 0o644)
+	return writePEM(certFile, "CERTIFICATE", signed, 0o644)
 }
 
 // linkHost returns the host name or address for a login link, preferring one that the certificate
@@ -128,4 +129,16 @@ func (s *Server) linkHost(leaf *x509.Certificate) string {
 		}
 	}
 	return cmp.Or(s.Host, hostname)
+}
+
+// writePEM is durable, because other sites pin the key as soon as the console answers.
+func writePEM(path, kind string, content []byte, mode os.FileMode) error {
+	files := durable.FileSystem{}
+	file, err := files.WriteAtomic(path, func(f *durable.File) error {
+		return errors.Join(os.Chmod(path+durable.TemporarySuffix, mode), pem.Encode(f, &pem.Block{Type: kind, Bytes: content}), f.Sync())
+	})
+	if err != nil {
+		return err
+	}
+	return errors.Join(file.Close(), files.SyncDir(filepath.Dir(path)))
 }
