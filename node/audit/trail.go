@@ -266,7 +266,7 @@ func networkKey(address string) string {
 
 // guestInPath extracts the guest's name from a URL path. Request.PathValue cannot be used, because
 // the web console may refuse a call before routing it.
-var guestInPath = regexp.MustCompile(`^/(?:lines|v1/(?:vms|ha|node/unregistered|backup/(?:backups|replicas)))/([^/]+)`)
+var guestInPath = regexp.MustCompile(`^/(?:lines|v1/(?:vms|ha|dr/guests|node/unregistered|backup/(?:backups|replicas)))/([^/]+)`)
 
 // RecordDeniedCall records a call that the web console refused. user is empty if the client is not
 // authenticated.

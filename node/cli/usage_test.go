@@ -243,6 +243,7 @@ func TestNoAgent(t *testing.T) {
 		"node maintenance": {"on"}, "ha timing": {"1s"}, "upgrade start": {"--system"},
 		"pool add": {"fast", "dir:/srv/fast"}, "vm disk add": {"web", "1G"}, "vm disk rm": {"web", "disk1"},
 		"vm nic add": {"web", "bridge=br0"}, "vm nic rm": {"web", "0"},
+		"dr site add": {"hq", "https://hq:7443", "--token", "T", "--system-ca"}, "dr move": {"web", "--to", "hq"},
 		"vm rename": {"web", "shop"}, "vm clone": {"web", "shop"}, "image upload": {"doc.go"},
 		"device add": {"scale", "--on", "a=serial:/dev/ttyS1"}, "apply": {"-f", "-"},
 		"balance service set": {"shop", "10.0.0.9/24", "--bridge", "br0", "--port", "80", "--to", "10.0.0.5"},

@@ -14,6 +14,8 @@ func TestEveryCallNeedsItsRole(t *testing.T) {
 	var passed atomic.Int32
 	s := newSite(t, func(http.ResponseWriter, *http.Request) { passed.Add(1) })
 	callers := map[api.AccountRole]http.Header{"": nil, api.Look: s.token(api.Look), api.Operate: s.token(api.Operate), api.Administer: s.token(api.Administer)}
+	s.SourceOfToken = func(token string) string { return map[string]string{"of-leeds": "leeds"}[token] }
+	callers[api.Replicate] = http.Header{"Authorization": {"Bearer of-leeds"}}
 	rank := map[api.AccountRole]int{api.Look: 1, api.Operate: 2, api.Administer: 3}
 	for _, call := range api.Routes() {
 		if call.Role == api.Look && !strings.HasPrefix(call.Pattern, "GET ") {
@@ -23,7 +25,7 @@ func TestEveryCallNeedsItsRole(t *testing.T) {
 			status, reaches := http.StatusOK, int32(1)
 			if role == "" {
 				status, reaches = http.StatusUnauthorized, 0
-			} else if rank[role] < rank[call.Role] {
+			} else if rank[role] < rank[call.Role] || (role == api.Replicate) != (call.Role == api.Replicate) {
 				status, reaches = http.StatusForbidden, 0
 			}
 			s.want(status, regexp.MustCompile(`{\w+}`).ReplaceAllString(call.Pattern, "x"), "", header)
@@ -35,6 +37,7 @@ func TestEveryCallNeedsItsRole(t *testing.T) {
 	s.want(http.StatusNotFound, "POST /v1/not-listed", "", callers[api.Administer])
 	s.want(http.StatusForbidden, "GET /lines/x/serial", "", callers[api.Look])
 	s.want(http.StatusForbidden, "GET /lines/x/screen", "", callers[api.Look])
+	s.want(http.StatusForbidden, "GET /lines/x/serial", "", callers[api.Replicate])
 	if passed.Load() != 0 {
 		t.Error("a refused request reached the agent")
 	}
