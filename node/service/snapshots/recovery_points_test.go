@@ -1,0 +1,23 @@
+package snapshots
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"vmctl/snapshot"
+)
+
+func TestPruneOfPointsFollowsTheLargestGuest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var garbage pointGarbage
+		garbage.add(snapshot.Snapshot{Record: snapshot.Record{Bytes: 1 << 40}, AddedBytes: 1 << 20})
+		garbage.add(snapshot.Snapshot{Record: snapshot.Record{Bytes: 1 << 30}, AddedBytes: 1 << 29})
+		if garbage.isDue() {
+			t.Error("a small guest causes the prune of a terabyte")
+		}
+		if time.Sleep(time.Hour + time.Second); !garbage.isDue() {
+			t.Error("the garbage stays unless another point is removed")
+		}
+	})
+}
