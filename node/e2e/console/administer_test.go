@@ -184,3 +184,22 @@ func (u *user) testBackups() {
 	u.awaitElement("[data-card=a] .badge", "in maintenance")
 	u.submitForm("card=a", "End maintenance")
 }
+
+// testCopies renders the card of the copies between sites, because the lab has only one.
+func (u *user) testCopies() {
+	var text string
+	must(u.t, u.eval(`Promise.all(['parts/backups.js', 'lib/ui.js'].map(path => import(new URL(path, document.querySelector('script[type=module]').src))))
+	  .then(([{ Copies }, { html, render }]) => {
+	    const card = document.createElement('div'), copies = [
+	      { vm: 'till', site: 'hq', here: true, state: 'replicating', age_seconds: 14, rpo_seconds: 60 },
+	      { vm: 'db', site: 'leeds', state: 'late', problem: '<b>no room</b>', rpo_seconds: 60 },
+	    ];
+	    render(html(['<', ' copies=', ' />'], Copies, copies), card);
+	    return card.textContent;
+	  })`, &text))
+	for _, want := range []string{"till, copied to hq", "14", "db, copied from leeds", "no copy yet", "<b>no room</b>"} {
+		if !strings.Contains(text, want) {
+			u.t.Errorf("%q lacks %q", text, want)
+		}
+	}
+}

@@ -47,7 +47,7 @@ func TestConsole(t *testing.T) {
 		name string
 		run  func()
 	}{
-		{"standalone host", u.testStandaloneHost}, {"login link", u.testLoginLink}, {"create a guest", u.testCreateGuest},
+		{"standalone host", u.testStandaloneHost}, {"login link", u.testLoginLink}, {"copies", u.testCopies}, {"create a guest", u.testCreateGuest},
 		{"serial console", u.testSerialConsole}, {"VNC screen", u.testScreen},
 		{"change the CD", u.testChangeCD}, {"hosts", u.testHostsPage}, {"edit a guest", u.testEditGuest}, {"backups", u.testBackups},
 		{"take snapshots", u.testTakeSnapshots}, {"live migration", u.testMigration}, {"what-if simulation", u.testWhatIf},
