@@ -181,7 +181,11 @@ func (s *twoSites) move(ctx context.Context, isFailback bool, f fault, target po
 	if err = errors.Join(err, failure, violation, s.checkLogs()); err != nil {
 		return nil, fmt.Errorf("%w\n%v", err, histories[c.name])
 	}
-	if err = s.remove(ctx, c.name); err == nil && !isReached && target != "" {
+	err = s.remove(ctx, c.name)
+	for _, h := range s.Nodes() { // they are named by PID, and PIDs recur
+		err = errors.Join(err, h.ClearSerialTraces())
+	}
+	if err == nil && !isReached && target != "" {
 		err = errMissed
 	}
 	return recorder.points(), err
