@@ -116,14 +116,18 @@ func TestInterruptedRenameAndRemovalAreCompleted(t *testing.T) {
 	a := startAgent(t, "a")
 	db, doomed := a.mustCreate(t, "{name: db, memory: 16M}"), a.mustCreate(t, "{name: doomed, memory: 16M, disks: [{size: 1M}]}")
 	a.mustCreate(t, "{name: web, memory: 16M, recovery: {after: [db]}}")
+	unleased := a.mustCreate(t, "{name: unleased, memory: 16M}")
 	a = a.restartAfter(t, func(tx *store.Tx) error {
 		rename := operation.Record{Kind: operation.Rename, FormerName: "db", Name: "ledger"}
 		return errors.Join(
 			interrupt(tx, db.UUID, rename, func(r *records.Guest) { r.Spec.Name, r.Spec.OriginalName = "ledger", "db" }),
-			interrupt(tx, doomed.UUID, operation.Record{Kind: operation.Remove}, func(*records.Guest) {}))
+			interrupt(tx, doomed.UUID, operation.Record{Kind: operation.Remove}, func(*records.Guest) {}),
+			interrupt(tx, unleased.UUID, operation.Record{Kind: operation.Remove}, func(*records.Guest) {}),
+			records.Leases.DeleteIfExists(tx, unleased.UUID))
 	})
 	a.wantEvent(t, "operation-completed", "doomed: the removal")
 	wantError(t, "the removed guest", errOf(a.VM(t.Context(), "doomed")), api.NotFound, "doomed")
+	wantError(t, "the guest whose lease record was erased", errOf(a.VM(t.Context(), "unleased")), api.NotFound, "unleased")
 	if web, err := a.VM(t.Context(), "web"); err != nil || !strings.Contains(fmt.Sprint(web.Spec), "after:[ledger]") {
 		t.Errorf("the guest that depends on the renamed one: %v, %v", web.Spec, err)
 	}

@@ -14,6 +14,7 @@ import (
 	"vmctl/ha/seat"
 	"vmctl/node/events"
 	"vmctl/node/model"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
@@ -29,6 +30,14 @@ import (
 func (a *Manager) FinishRemoval(leaseRecord ha.GuestRecord) error {
 	g := a.Get(seat.Of(leaseRecord.Guest).UUID)
 	if g == nil || !leaseRecord.Gone || !g.IsOwner() {
+		return nil
+	}
+	return g.Remove()
+}
+
+// FinishRemovalWithoutLease completes this node's stored removal of a guest whose lease record is already erased.
+func (g *Guest) FinishRemovalWithoutLease() error {
+	if !g.State().Record().Operations.Has(func(op operation.Record) bool { return op.Kind == operation.Remove && op.Node == g.host.Name }) {
 		return nil
 	}
 	return g.Remove()

@@ -217,7 +217,7 @@ func (w *worker) clear(ctx context.Context, st standing) error {
 				return err
 			}
 		}
-		// The claim names the node that goes on once the guest has no owner.
+		// The claim names the node that continues once the guest has no owner.
 		if err := w.advance(st.claim, offsite.Known); err != nil {
 			return err
 		}

@@ -86,6 +86,11 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 	if err := r.rememberName(g.Spec()); err != nil {
 		return report, err
 	}
+	if partner == "" { // with nobody to tell, the lease record's tombstone is erased at once, and cannot be the commit point
+		if err := op.Store(); err != nil {
+			return report, err
+		}
+	}
 	deleted, left := r.remoteFiles(g)
 	err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.RemoveGuest{ID: id, Guest: guest} })
 	if err != nil && api.AsError(err).Code != api.NotFound { // NotFound means that an earlier attempt removed the lease record

@@ -63,6 +63,11 @@ func (a *Adopter) LoadCore() error {
 		a.core.SetLeaseDuration(roster.Lease)
 	}
 	for _, g := range a.Guests.List() {
+		if !seated[g.ID] {
+			if err := g.FinishRemovalWithoutLease(); err != nil {
+				return err
+			}
+		}
 		if roster.IsActive() && !seated[g.ID] {
 			g.LeaveSeat()
 		}
