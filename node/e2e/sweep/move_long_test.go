@@ -228,6 +228,9 @@ func (s *twoSites) awaitOneHolder(ctx context.Context, name string) (isAtHome bo
 		v, err := s.clients[holders[0]].VM(ctx, name)
 		if err == nil && isAtHome {
 			err = lab.ReplicaSynced(v)
+			if _, missing := s.clients[s.hq].VM(ctx, name); missing == nil {
+				err = errors.New("the accepting site has not removed its former guest")
+			}
 		}
 		if jobs, _ := s.clients[holders[0]].Jobs(ctx); err == nil && (v.Filling != nil || slices.ContainsFunc(jobs, isUnfinished)) {
 			err = fmt.Errorf("the guest is busy: %+v", jobs)
