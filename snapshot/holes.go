@@ -9,15 +9,6 @@ import (
 	"vmctl/store/sparse"
 )
 
-// DiskHoles returns the large all-zero ranges of a snapshot's disk. It needs only a few reads.
-func (s *Store) DiskHoles(ctx context.Context, snapshotKey, diskName string) (sparse.Ranges, error) {
-	stream, err := s.repository.OpenStream(ctx, snapshotKey, diskPart+diskName)
-	if err != nil {
-		return nil, err
-	}
-	return stream.Holes()
-}
-
 // DiskDataSize returns how many bytes of a disk are not holes. A restore or an export reads that
 // many.
 func (s *Store) DiskDataSize(ctx context.Context, snapshotKey, diskName string) (int64, error) {

@@ -92,7 +92,7 @@ func TestDiskExportReportsHoles(t *testing.T) {
 		OnStall:     func(error) {},
 		OpenStore:   func(context.Context) (*Store, error) { return store, nil },
 	}
-	have, err := dialExport(t, export.NBDExport(t.Context())).BlockStatus(0, size)
+	have, err := dialExport(t, export.NBDExports(t.Context())["disk0"]).BlockStatus(0, size)
 	want := []nbd.Extent{{Length: 20 << 20, Zero: true}, {Length: 64 << 10}, {Length: size - 20<<20 - 64<<10, Zero: true}}
 	if err != nil || !slices.Equal(have, want) {
 		t.Errorf("the block status is %v, want %v: %v", have, want, err)

@@ -10,6 +10,7 @@ import (
 
 	"vmctl/snapshot/repository"
 	"vmctl/store/sparse"
+	"vmctl/vm/disk"
 	"vmctl/vm/nbd"
 	"vmctl/vm/wait"
 )
@@ -29,6 +30,7 @@ type InstantRestoreDisk struct {
 	// no read is stalled any more.
 	OnStall func(why error)
 
+	readOnly
 	ctx context.Context
 
 	mu      sync.Mutex
@@ -53,10 +55,24 @@ var _ nbd.SparseDevice = (*InstantRestoreDisk)(nil)
 
 var errNoResponse = errors.New("the storage backend does not answer")
 
-// NBDExport returns the disk as a read-only export that can be served until ctx is done.
-func (l *InstantRestoreDisk) NBDExport(ctx context.Context) nbd.Export {
+// NBDExports returns the disk's read-only exports by name, which can be served until ctx is done. The raw one is for a restore
+// that release 0.3.0 has begun.
+func (l *InstantRestoreDisk) NBDExports(ctx context.Context) map[string]nbd.Export {
 	l.ctx, l.lastErr = ctx, errNoResponse
-	return nbd.Export{Device: l, ReadOnly: true}
+	return map[string]nbd.Export{
+		l.Disk.Name:                          {Device: l, ReadOnly: true},
+		l.Disk.Name + disk.Qcow2ExportSuffix: {Device: qcow2Device{Qcow2View: disk.Qcow2View{Disk: l}}, ReadOnly: true},
+	}
+}
+
+// qcow2Device is an nbd.SparseDevice, because a QEMU that reconnects to the raw export expects block status again.
+type qcow2Device struct {
+	disk.Qcow2View
+	readOnly
+}
+
+func (d qcow2Device) NextDataRange(from int64) (start, end int64, _ error) {
+	return from, d.Size(), nil
 }
 
 // Size implements nbd.Device.
@@ -93,7 +109,16 @@ func (l *InstantRestoreDisk) NextDataRange(from int64) (start, end int64, err er
 	return run.Start, run.End, err
 }
 
-// retry calls read until it succeeds. It returns nbd.ErrCloseWithoutReply if the context passed to NBDExport
+// DataRanges implements disk.MappedReader. Like ReadAt, it blocks until the snapshot is readable.
+func (l *InstantRestoreDisk) DataRanges(within sparse.Range) (ranges sparse.Ranges, err error) {
+	err = l.retry(func(stream *repository.SnapshotStreamReader) (err error) {
+		ranges, err = stream.DataRanges(within)
+		return err
+	})
+	return ranges, err
+}
+
+// retry calls read until it succeeds. It returns nbd.ErrCloseWithoutReply if the context passed to NBDExports
 // is done first.
 func (l *InstantRestoreDisk) retry(read func(*repository.SnapshotStreamReader) error) error {
 	answered, counted := false, false // guarded by l.mu
@@ -166,11 +191,9 @@ func (l *InstantRestoreDisk) addStalled(delta int) {
 	}
 }
 
-// WriteAt implements nbd.Device. The server refuses writes.
-func (l *InstantRestoreDisk) WriteAt([]byte, int64) (int, error) { return 0, syscall.EPERM }
+// readOnly completes an nbd.Device whose server refuses writes.
+type readOnly struct{}
 
-// Discard implements nbd.Device.
-func (l *InstantRestoreDisk) Discard(int64, int64, bool) error { return syscall.EPERM }
-
-// Flush implements nbd.Device.
-func (l *InstantRestoreDisk) Flush() error { return nil }
+func (readOnly) WriteAt([]byte, int64) (int, error) { return 0, syscall.EPERM }
+func (readOnly) Discard(int64, int64, bool) error   { return syscall.EPERM }
+func (readOnly) Flush() error                       { return nil }

@@ -46,7 +46,7 @@ func TestReadsFromABucket(t *testing.T) {
 			return NewStore(opened), err
 		},
 	}
-	export.NBDExport(t.Context())
+	export.NBDExports(t.Context())
 	var readers sync.WaitGroup
 	for range 4 {
 		readers.Go(func() {
@@ -82,7 +82,7 @@ func TestReadAfterLongOutage(t *testing.T) {
 			opened, err := repository.Open(ctx, &repository.DirectoryBackend{Path: l.storeDir}, repository.Options{})
 			return NewStore(opened), err
 		}
-		export.NBDExport(ctx)
+		export.NBDExports(ctx)
 		if _, err := export.ReadAt(make([]byte, 10), 0); err != nil {
 			t.Errorf("after %d tries: %v", tries, err)
 		}

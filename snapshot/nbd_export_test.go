@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -93,7 +92,7 @@ func (l *exportFixture) serve() {
 	listener, err := net.Listen("unix", socket)
 	l.must(err)
 	done := make(chan error, 1)
-	server := nbd.NewServer(map[string]nbd.Export{"disk0": export.NBDExport(ctx)}, slog.New(slog.DiscardHandler))
+	server := nbd.NewServer(export.NBDExports(ctx), slog.New(slog.DiscardHandler))
 	go func() { done <- server.Serve(ctx, listener) }()
 	l.stop = func() { cancel(); l.must(<-done) }
 }
@@ -103,21 +102,31 @@ func (l *exportFixture) serve() {
 // and return the right data, and the local image must end up with the whole disk and the guest's
 // writes.
 func TestGuestRunsFromASnapshot(t *testing.T) {
+	image := runFromSnapshot(t, func(image, socket string) error {
+		return disk.QEMUImg{}.SetNBDBacking(t.Context(), image, socket, "disk0")
+	})
+	out, err := exec.Command("qemu-img", "map", "-U", "--output=json", "--start-offset=24M", "--max-length=4M", image).CombinedOutput()
+	if err != nil || bytes.Contains(out, []byte(`"present": true`)) {
+		t.Errorf("the image has tables for a hole: %v %s", err, out)
+	}
+}
+
+// The backing file's name is the one that release 0.3.0 stores.
+func TestInstantRestoreOfTheReleaseContinues(t *testing.T) {
+	runFromSnapshot(t, func(image, socket string) error {
+		name := `json:{"driver":"raw","file":{"driver":"nbd","export":"disk0","open-timeout":20,"reconnect-delay":268435456,` +
+			`"server":{"path":"` + socket + `","type":"unix"}}}`
+		return errors.Join(exec.Command("qemu-img", "rebase", "-u", "-F", "raw", "-b", name, image).Run(), disk.CheckSelfContained(image, "qcow2", socket, "disk0"))
+	})
+}
+
+func runFromSnapshot(t *testing.T, setBacking func(image, socket string) error) (image string) {
 	l := &exportFixture{t: t, dir: t.TempDir()}
 	l.storeDir = filepath.Join(l.dir, "place")
 	l.createSnapshot()
-	image := filepath.Join(l.dir, "disk.qcow2")
+	image = filepath.Join(l.dir, "disk.qcow2")
 	l.must(disk.QEMUImg{}.Create(t.Context(), disk.CreateOptions{Path: image, Format: "qcow2", Size: size}))
-	l.must(disk.QEMUImg{}.SetNBDBacking(t.Context(), image, filepath.Join(l.dir, "backing"), "disk0"))
-	store, err := NewLocalStore(l.storeDir).Open(t.Context())
-	l.must(err)
-	holes, err := store.DiskHoles(t.Context(), l.key, "disk0")
-	if err != nil || !slices.Contains(holes, emptyRange) {
-		t.Errorf("the holes %v do not include %v: %v", holes, emptyRange, err)
-	}
-	for _, hole := range holes {
-		l.must(disk.QEMUImg{}.ZeroRanges(t.Context(), image, [][2]int64{{hole.Start, hole.End - hole.Start}}))
-	}
+	l.must(setBacking(image, filepath.Join(l.dir, "backing")))
 	l.must(os.Rename(l.storeDir, l.storeDir+"-away"))
 	l.serve()
 	back := time.AfterFunc(500*time.Millisecond, func() { _ = os.Rename(l.storeDir+"-away", l.storeDir) })
@@ -167,6 +176,7 @@ func TestGuestRunsFromASnapshot(t *testing.T) {
 	l.must(qemu.Execute(t.Context(), "quit", nil, nil))
 	checkImage("in the end")
 	t.Logf("%d progress reports, interrupted: %v", reports, cut)
+	return image
 }
 
 // TestReadsWaitForBackend checks that a read from an unreachable backend completes when the backend
@@ -187,7 +197,7 @@ func TestReadsWaitForBackend(t *testing.T) {
 			opened, err := repository.Open(ctx, &repository.DirectoryBackend{Path: l.storeDir}, repository.Options{})
 			return NewStore(opened), err
 		}
-		export.NBDExport(ctx)
+		export.NBDExports(ctx)
 		read := func() {
 			t.Helper()
 			got := make([]byte, 100<<10)

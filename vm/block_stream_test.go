@@ -59,20 +59,16 @@ func TestOfflineStreamStoresItsProgress(t *testing.T) {
 	defer sandbox.SetPolicy(sandbox.Policy{Disabled: qemu == os.Getenv("VMCTL_NEWER_QEMU")})() // its wrapper needs root
 	stream := OfflineStream{QEMU: "qemu-system-x86_64", Layout: Layout{Runtime: t.TempDir()}, Log: slog.New(slog.DiscardHandler)}
 	base, image, socket := filepath.Join(stream.Layout.Runtime, "base"), filepath.Join(stream.Layout.Runtime, "image"), stream.Layout.InstantRestoreNBDSocket()
-	runImageTool(t, "truncate", "-s", "100G", base)
-	runImageTool(t, "qemu-img", "create", "-f", "qcow2", image, "100G")
+	runImageTool(t, "qemu-img", "create", "-f", "qcow2", "-o", "preallocation=metadata", base, "10G")
+	runImageTool(t, "qemu-img", "create", "-f", "qcow2", image, "10G")
 	if err := (disk.QEMUImg{}).SetNBDBacking(t.Context(), image, socket, ""); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	exited, err := disk.QEMUImg{}.ServeNBD(t.Context(), base, "raw", socket, false)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { <-exited })
+	runImageTool(t, "qemu-nbd", "--fork", "-r", "-f", "raw", "-x", disk.Qcow2ExportSuffix, "-k", socket, base) // exits with its client
 	var stored string
-	err = stream.StreamFromBacking(ctx, "", image, func(done, _ int64) {
+	err := stream.StreamFromBacking(ctx, "", image, func(done, _ int64) {
 		if done > 200<<20 {
 			alone := fmt.Sprintf(`json:{"driver": "qcow2", "backing": null, "file": {"driver": "file", "filename": %q}}`, image)
 			stored = runImageTool(t, "qemu-img", "map", "-U", "--output=json", "--max-length=64k", alone)

@@ -163,18 +163,14 @@ func naiveChanged(a, b sparseDisk) (changed sparse.Ranges) {
 	return changed
 }
 
-// naiveHoles finds the holes by examining every leaf node.
-func naiveHoles(d sparseDisk) (holes sparse.Ranges) {
-	used, width := map[int64]bool{}, fanout*d.block
-	for i := range d.hashes() {
-		used[i/fanout] = true
-	}
-	for i := int64(0); i*width < d.size; i++ {
-		if !used[i] {
-			holes = holes.Append(i*width, min((i+1)*width, d.size))
+// naiveData finds the data by examining every block.
+func naiveData(d sparseDisk, within sparse.Range) (data sparse.Ranges) {
+	for _, i := range slices.Sorted(maps.Keys(d.hashes())) {
+		if start, end := max(i*d.block, within.Start), min((i+1)*d.block, within.End, d.size); start < end {
+			data = data.Append(start, end)
 		}
 	}
-	return holes
+	return data
 }
 
 // TestSkippingMatchesNaiveConstruction checks on random histories of sparse disks that skipping
@@ -205,8 +201,10 @@ func TestSkippingMatchesNaiveConstruction(t *testing.T) {
 		to := &recorder{written: map[int64][]byte{}}
 		must(t, copied.WriteTo(to, nil))
 		to.check(t, d)
-		if have, want := got(stream.Holes())(t), naiveHoles(d); !slices.Equal(have, want) {
-			t.Fatalf("round %d: the holes are %v, want %v", round, have, want)
+		for _, within := range []sparse.Range{{End: d.size + 1}, {Start: d.size / 3, End: d.size / 2}} {
+			if have, want := got(stream.DataRanges(within))(t), naiveData(d, within); !slices.Equal(have, want) {
+				t.Fatalf("round %d: the data is at %v, want %v", round, have, want)
+			}
 		}
 		if previous != nil {
 			if have, want := got(stream.DiffExtents(previous))(t), naiveChanged(d, old); !slices.Equal(have, want) {
@@ -243,8 +241,8 @@ func TestHolesCostNothing(t *testing.T) {
 	if changed := got(stream.DiffExtents(before))(t); !slices.Equal(changed, written) {
 		t.Errorf("%v have changed, want %v", changed, written)
 	}
-	if holes := got(stream.Holes())(t); len(holes) != len(d.blocks)-1 {
-		t.Errorf("the holes are %v", holes)
+	if data := got(stream.DataRanges(sparse.Between(0, d.size)))(t); len(data) != len(d.blocks) {
+		t.Errorf("the data is at %v", data)
 	}
 	for _, write := range []func(*recorder) error{
 		func(to *recorder) error { return stream.WriteTo(to, nil) },

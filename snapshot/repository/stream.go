@@ -234,33 +234,30 @@ func (s *SnapshotStreamReader) write(to SparseRestoreTarget, from, end int64, bu
 	return nil
 }
 
-// Holes returns the large all-zero ranges of the stream: those that span whole leaf nodes of its
-// hash tree. It does not read the leaf nodes, so it omits smaller holes.
-func (s *SnapshotStreamReader) Holes() (sparse.Ranges, error) {
-	if s.tree.size == 0 {
-		return nil, nil
-	}
-	return s.holes(nil, len(s.tree.levels)-1, 0)
-}
-
-// holes appends to found the all-zero ranges under the hash tree node with the given level and
-// index.
-func (s *SnapshotStreamReader) holes(found sparse.Ranges, level int, index int64) (sparse.Ranges, error) {
+// DataRanges returns the parts of a range that are not holes. It reads only that range's tree nodes. What lies below a damaged
+// node counts as data, so that only a read of it fails.
+func (s *SnapshotStreamReader) DataRanges(within sparse.Range) (found sparse.Ranges, _ error) {
 	t := s.tree
-	h, err := t.hashAt(s.ctx, level, index)
-	if err != nil {
-		return nil, err
-	}
-	if h == hole {
+	var visit func(level int, index int64) error
+	visit = func(level int, index int64) error {
 		width := span(level) * int64(t.block)
-		return found.Append(index*width, min((index+1)*width, t.size)), nil
-	}
-	for child := index * fanout; level > 1 && child < min((index+1)*fanout, t.levels[level-1]); child++ {
-		if found, err = s.holes(found, level-1, child); err != nil {
-			return nil, err
+		start, end := max(index*width, within.Start), min((index+1)*width, within.End, t.size)
+		if h, err := t.hashAt(s.ctx, level, index); start >= end || h == hole {
+			return err
 		}
+		var err error
+		for child := start / (width / fanout); level > 0 && err == nil && child*(width/fanout) < end; child++ {
+			err = visit(level-1, child)
+		}
+		if level == 0 {
+			found = found.Append(start, end)
+		} else if errors.Is(err, ErrDamaged) {
+			found, err = found.Union(sparse.Ranges{sparse.Between(start, end)}), nil
+		}
+		return err
 	}
-	return found, nil
+	err := visit(len(t.levels)-1, 0)
+	return found, err
 }
 
 // DeltaRestoreTarget is a destination that already has content, which WriteDifferencesTo reads to

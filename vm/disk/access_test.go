@@ -34,11 +34,10 @@ func TestToolGetsOnlyItsBackingSocket(t *testing.T) {
 	dir, ctx := t.TempDir(), t.Context()
 	imageShell(t, dir, "printf backup >base; truncate -s 1M base; qemu-img create -q -f qcow2 top 1M")
 	tool := QEMUImg{BackingSocket: dir + "/socket"}
-	exited, err := tool.ServeNBD(ctx, dir+"/base", "raw", tool.BackingSocket, false)
-	if err := errors.Join(err, tool.SetNBDBacking(ctx, dir+"/top", tool.BackingSocket, "")); err != nil {
+	imageShell(t, dir, "qemu-img convert -O qcow2 base view; qemu-nbd --fork -r -f raw -x d.qcow2 -k $PWD/socket view") // exits with its client
+	if err := tool.SetNBDBacking(ctx, dir+"/top", tool.BackingSocket, "d"); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { <-exited })
 	if _, err := (QEMUImg{BackingSocket: dir + "/other"}).ReadContents(ctx, dir+"/top", "qcow2", dir); !errors.Is(err, errForbiddenReference) {
 		t.Errorf("another guest's socket: %v", err)
 	}

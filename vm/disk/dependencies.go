@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -38,7 +39,7 @@ func HasBackingFile(path string) (bool, error) {
 // HasNBDBacking reports whether a qcow2 image has the backing file that SetNBDBacking gives it.
 func HasNBDBacking(path, socket, export string) (bool, error) {
 	refs, err := readQcow2Refs(path)
-	return refs.backing == nbdBackingName(socket, export), err
+	return slices.Contains(nbdBackingNames(socket, export), refs.backing), err
 }
 
 // readQcow2Refs returns the files that the image at path refers to. It returns the zero value for a
@@ -91,7 +92,7 @@ func CheckSelfContained(path, format, allowedNBDSocket, allowedExport string) er
 		return nil
 	}
 	n, err := readQcow2Refs(path)
-	if err != nil || n.dataFile == "" && (n.backing == "" || n.backing == nbdBackingName(allowedNBDSocket, allowedExport)) {
+	if err != nil || n.dataFile == "" && (n.backing == "" || slices.Contains(nbdBackingNames(allowedNBDSocket, allowedExport), n.backing)) {
 		return err
 	}
 	return fmt.Errorf("disk %s: %w, %.200q; if you did not add this reference, the guest's QEMU did: restore a snapshot",

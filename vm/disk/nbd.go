@@ -1,12 +1,12 @@
 package disk
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"vmctl/vm/sandbox"
@@ -62,55 +62,37 @@ const (
 	nbdOpenSeconds = 20
 )
 
-// SetNBDBacking makes an NBD export the backing file of a new, empty qcow2 image. The server does
+// Qcow2ExportSuffix turns a disk's name into that of the export of its Qcow2View.
+const Qcow2ExportSuffix = ".qcow2"
+
+// SetNBDBacking makes the exported Qcow2View of a disk the backing file of a new, empty qcow2 image. The server does
 // not have to be running yet.
-func (t QEMUImg) SetNBDBacking(ctx context.Context, path, socket, export string) error {
-	if _, _, err := t.run(ctx, []diskUse{fills(path)}, "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", nbdBackingName(socket, export), path); err != nil {
+func (t QEMUImg) SetNBDBacking(ctx context.Context, path, socket, diskName string) error {
+	name := nbdBackingNames(socket, diskName)[0]
+	if _, _, err := t.run(ctx, []diskUse{fills(path)}, "rebase", "-u", "-f", "qcow2", "-F", "qcow2", "-b", name, path); err != nil {
 		return fmt.Errorf("set an NBD export as the backing file of %s: %w", path, err)
 	}
 	return Sync(path)
 }
 
-func nbdBackingName(socket, export string) string {
-	name, _ := json.Marshal(map[string]any{"driver": "raw", "file": map[string]any{ // strings and numbers cannot fail to marshal
-		"driver": "nbd", "export": export, "reconnect-delay": nbdReconnectSeconds, "open-timeout": nbdOpenSeconds,
-		"server": map[string]string{"type": "unix", "path": socket},
-	}})
-	return "json:" + string(name)
+// nbdBackingNames returns the name that SetNBDBacking stores, and the one of the raw export, which releases up to 0.3.0 have stored.
+func nbdBackingNames(socket, diskName string) []string {
+	name := func(node map[string]any, export string) string {
+		node["file"] = map[string]any{
+			"driver": "nbd", "export": export, "reconnect-delay": nbdReconnectSeconds, "open-timeout": nbdOpenSeconds,
+			"server": map[string]string{"type": "unix", "path": socket},
+		}
+		text, _ := json.Marshal(node) // strings and numbers cannot fail to marshal
+		return "json:" + string(text)
+	}
+	// With small cache entries, a guest's read waits only for the map of the 32 MiB around it.
+	view := map[string]any{"driver": "qcow2", "l2-cache-entry-size": 4096, "l2-cache-size": 1 << 20}
+	return []string{name(view, diskName+Qcow2ExportSuffix), name(map[string]any{"driver": "raw"}, diskName)}
 }
 
-// isNBDBacking reports whether name is the nbdBackingName of any export at socket.
+// isNBDBacking reports whether name is one of the nbdBackingNames of any disk at socket.
 func isNBDBacking(name, socket string) bool {
 	var node struct{ File struct{ Export string } }
-	return json.Unmarshal([]byte(strings.TrimPrefix(name, "json:")), &node) == nil && name == nbdBackingName(socket, node.File.Export)
-}
-
-// maxZeroWrite is the most bytes that one qemu-io write command may zero.
-const maxZeroWrite = 1 << 30
-
-// ZeroRanges marks ranges of a new qcow2 image as zero, so that they are never read from its
-// backing file. Each range is an offset and a length, and must be cluster-aligned except at the end
-// of the disk.
-func (t QEMUImg) ZeroRanges(ctx context.Context, path string, ranges [][2]int64) error {
-	file, err := json.Marshal(map[string]any{"driver": "qcow2", "backing": nil, "file": map[string]string{"driver": "file", "filename": path}})
-	if err != nil || len(ranges) == 0 {
-		return err
-	}
-	var commands bytes.Buffer
-	for _, p := range ranges {
-		for at, end := p[0], p[0]+p[1]; at < end; at += maxZeroWrite {
-			fmt.Fprintf(&commands, "write -z -q %d %d\n", at, min(maxZeroWrite, end-at))
-		}
-	}
-	out := sandbox.Output{Limit: commands.Len() + sandbox.MessageLimit} // a prompt is shorter than its command, so the first failure fits
-	// The image is new, so one sync at the end replaces several for each table.
-	err = sandbox.Tool{
-		Program: t.sibling("qemu-io"), Args: []string{"-t", "unsafe", "json:" + string(file)}, Access: sandbox.Access{Write: []string{path}},
-		Stdin: &commands, Stdout: &out, Stderr: &out,
-	}.Run(ctx)
-	// qemu-io exits with status 0 even if a command fails.
-	if err != nil || strings.Contains(strings.ReplaceAll(out.String(), "qemu-io> ", ""), "failed") {
-		return fmt.Errorf("zero ranges of %s: %w: %s", path, err, &out)
-	}
-	return Sync(path)
+	return json.Unmarshal([]byte(strings.TrimPrefix(name, "json:")), &node) == nil &&
+		slices.Contains(nbdBackingNames(socket, strings.TrimSuffix(node.File.Export, Qcow2ExportSuffix)), name)
 }

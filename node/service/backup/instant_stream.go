@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"sync"
 	"time"
 
@@ -33,7 +34,7 @@ func (ir *InstantRestorer) serveFromBackup(ctx context.Context, g *guest.Guest, 
 			Disk: snapshot.Disk{Name: d.Name, Size: d.Size}, SnapshotKey: from.Key, OnStall: func(cause error) { stalled.update(d.Name, from.Target, cause) },
 			OpenStore: func(ctx context.Context) (*snapshot.Store, error) { return ir.repos.OpenTargetStore(ctx, from.Target) },
 		}
-		exports[d.Name] = export.NBDExport(ctx)
+		maps.Copy(exports, export.NBDExports(ctx))
 	}
 	listener, err := nbd.ListenForQEMU(g.Layout.InstantRestoreNBDSocket())
 	if err != nil {

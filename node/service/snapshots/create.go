@@ -247,7 +247,7 @@ func (c *Cloner) resume(ctx context.Context, g *guest.Guest, from operation.Save
 
 // CreateForInstantRestore creates a guest from a snapshot in any store without copying its disks.
 // The disks are qcow2 overlays that read unwritten blocks from the NBD socket vm.Layout.InstantRestoreNBDSocket.
-// The caller must export each disk there under its name. The guest is unprotected until all blocks
+// The caller must serve each disk's exports there. The guest is unprotected until all blocks
 // have been streamed. With sameIdentity, the guest keeps the snapshot's UUID and MAC addresses, as
 // in RecreateDeletedGuest.
 func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snapshot, store *snapshot.Store, guestName string,
@@ -300,17 +300,6 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snap
 			path := l.DiskFile(d, false).Path
 			if err := c.qemuImg.SetNBDBacking(ctx, path, l.InstantRestoreNBDSocket(), d.Name); err != nil {
 				return err
-			}
-			holes, err := store.DiskHoles(ctx, snap.Key, d.Name)
-			if err != nil {
-				return err
-			}
-			var ranges [][2]int64
-			for _, hole := range holes {
-				ranges = append(ranges, [2]int64{hole.Start, hole.End - hole.Start})
-			}
-			if err := c.qemuImg.ZeroRanges(ctx, path, ranges); err != nil { // harmless: the holes are then streamed like data
-				c.Log.Info("cannot mark the holes of a disk that is streamed from a backup", "disk", path, "reason", err)
 			}
 		}
 		return nil
