@@ -69,7 +69,8 @@ type CaptureOptions struct {
 	ID                 string // ID of the snapshot
 	Memory             bool   // include the guest's memory
 	SkipChangeTracking bool   // the snapshot is removed soon, so do not track changed blocks
-	Quiesce            bool   // freeze the guest's file systems during the capture
+	IsRecoveryPoint    bool
+	Quiesce            bool // freeze the guest's file systems during the capture
 	// IsUsableBase reports whether an earlier snapshot still exists and includes memory. If so,
 	// only the pages that have changed since are copied.
 	IsUsableBase func(id string) bool
@@ -97,7 +98,7 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 	s.pauseMu.Lock()
 	defer s.pauseMu.Unlock()
 	if !opts.SkipChangeTracking {
-		s.trackChanges(ctx, m, id)
+		s.trackChanges(ctx, m, opts)
 	}
 	spec, layout, take := s.guest.Spec(), s.guest.Layout, checkpoint.CaptureOptions{
 		ID: id, CaptureDisks: func(ctx context.Context) error { return m.PointInTimeViews().ActivateAtomically(ctx, id) },
@@ -137,7 +138,7 @@ func (i *SnapshotCapture) DropSnapshotPageHashes() { i.capturer.baseline.Swap(ni
 // CheckValid fails in that case.
 func (s *SnapshotCapturer) CaptureOffline(ctx context.Context, opts CaptureOptions) (capture *SnapshotCapture, err error) {
 	if !opts.SkipChangeTracking {
-		s.trackChanges(ctx, nil, opts.ID)
+		s.trackChanges(ctx, nil, opts)
 	}
 	capture = &SnapshotCapture{capturer: s, id: opts.ID, GuestCapture: checkpoint.GuestCapture{Time: time.Now(), RunState: string(vm.StateStopped)}}
 	capture.dir, err = os.MkdirTemp(s.host.RuntimeDir, "t-") // if this agent crashes, the next one removes the directory
@@ -242,7 +243,7 @@ func (i *SnapshotCapture) MarkStoredAsSnapshot(ctx context.Context) error {
 		return err
 	}
 	i.capturer.primary.delayExit(ctx, i.machine)
-	if p := i.capturer.guest.State().Protector(); p != nil {
+	if p := i.capturer.guest.State().Protector(); p != nil && slices.Contains(i.capturer.guest.Ledger().SnapshotIDsForPartner(), i.id) {
 		p.StartReplicaChangeTracking()
 	}
 	return errors.Join(err, i.machine.PointInTimeViews().DropBitmaps(ctx, func(id string) bool { return id != i.id }))

@@ -127,9 +127,9 @@ func (s *Primary) hasShutDown(ctx context.Context, m *state.Machine) bool {
 	return err == nil && runState == string(vm.StateShutdown)
 }
 
-// trackChanges makes the ledger record the blocks that change after snapshot id, which is about to
+// trackChanges makes the ledger record the blocks that change after a snapshot that is about to
 // be taken. If the guest is running, the caller must hold pauseMu.
-func (s *SnapshotCapturer) trackChanges(ctx context.Context, m *state.Machine, id string) {
+func (s *SnapshotCapturer) trackChanges(ctx context.Context, m *state.Machine, opts CaptureOptions) {
 	diskLedger := s.guest.Ledger()
 	if m != nil && s.guest.State().Protector() == nil && s.primary.level() == specs.ProtectNone {
 		if err := checkpoint.MoveDirtyBitmapsToLedger(ctx, s.primary.diskTracking(m), diskLedger); err != nil {
@@ -141,7 +141,11 @@ func (s *SnapshotCapturer) trackChanges(ctx context.Context, m *state.Machine, i
 	for _, d := range s.guest.Spec().LocalDisks() {
 		disks = append(disks, d.Name)
 	}
-	diskLedger.TrackChangesSinceSnapshot(id, disks)
+	if opts.IsRecoveryPoint {
+		diskLedger.TrackChangesSinceRecoveryPoint(opts.ID, disks)
+	} else {
+		diskLedger.TrackChangesSinceSnapshot(opts.ID, disks)
+	}
 }
 
 var errUntracked = errors.New("the changed blocks since that snapshot are unknown")

@@ -8,6 +8,9 @@ import (
 // that the other host took.
 const maxSnapshots = 4
 
+// maxRecoveryPoints is a limit of its own, because points come several times a minute, and would displace all snapshots.
+const maxRecoveryPoints = 2
+
 // snapshot tracks where this host's disks may differ from one snapshot. If a disk has no entry in
 // changed, its differences are unknown.
 type snapshot struct {
@@ -15,12 +18,14 @@ type snapshot struct {
 	changed ChunksByDisk
 	pending bool // the snapshot is still being taken
 	isSeed  bool // it is a pass of a seed, and stays pending
+	isPoint bool // it is a recovery point, which the other host never stores
 }
 
 // BlocksChangedSinceSnapshot is the stored and transmitted form of a snapshot's changed blocks.
 type BlocksChangedSinceSnapshot struct {
 	Snapshot string              `msgpack:"snapshot"`
 	Changed  EncodedChunksByDisk `msgpack:"changed"`
+	IsPoint  bool                `msgpack:"point,omitempty"`
 }
 
 // addChanged adds chunks to every snapshot that tracks the disk. The caller holds mu.
@@ -39,12 +44,17 @@ func (l *Ledger) find(id string) int {
 // TrackChangesSinceSnapshot starts recording which blocks change after a snapshot. Call it before the
 // snapshot's point in time, or pass the earlier writes to CommitSnapshot. It must be followed by
 // CommitSnapshot or UntrackChangesSinceSnapshot.
-func (l *Ledger) TrackChangesSinceSnapshot(id string, disks []string) {
+func (l *Ledger) TrackChangesSinceSnapshot(id string, disks []string) { l.track(id, disks, false) }
+
+// TrackChangesSinceRecoveryPoint is TrackChangesSinceSnapshot for a recovery point.
+func (l *Ledger) TrackChangesSinceRecoveryPoint(id string, disks []string) { l.track(id, disks, true) }
+
+func (l *Ledger) track(id string, disks []string, isPoint bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.checkSeals()
 	l.fold()
-	s := &snapshot{id: id, changed: ChunksByDisk{}, pending: true}
+	s := &snapshot{id: id, changed: ChunksByDisk{}, pending: true, isPoint: isPoint}
 	for _, disk := range disks {
 		l.entry(disk)
 		s.changed[disk] = DiskChunkBitmap{}
@@ -90,10 +100,22 @@ func (l *Ledger) UntrackChangesSinceSnapshot(id string) {
 }
 
 func (l *Ledger) trimSnapshots() {
-	for excess := len(l.snapshotIDs()) - maxSnapshots; excess > 0; excess-- {
-		i := slices.IndexFunc(l.snapshots, func(s *snapshot) bool { return !s.pending })
-		l.snapshots = slices.Delete(l.snapshots, i, i+1)
+	room := map[bool]int{false: maxSnapshots, true: maxRecoveryPoints}
+	for i, s := range slices.Backward(l.snapshots) {
+		if s.pending {
+			continue
+		}
+		if room[s.isPoint]--; room[s.isPoint] < 0 {
+			l.snapshots = slices.Delete(l.snapshots, i, i+1)
+		}
 	}
+}
+
+// SnapshotIDsForPartner returns the TrackedSnapshotIDs that can be a base on the other host.
+func (l *Ledger) SnapshotIDsForPartner() []string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.DeleteFunc(l.snapshotIDs(), func(id string) bool { return l.snapshots[l.find(id)].isPoint })
 }
 
 // TrackedSnapshotIDs returns the IDs of the tracked snapshots, newest first.
@@ -158,7 +180,7 @@ func (l *Ledger) exportChanges(wanted func(id string) bool, also ChunksByDisk) (
 			changed.union(disk, set)
 			changed.union(disk, also[disk])
 		}
-		all = append(all, BlocksChangedSinceSnapshot{s.id, changed.encode()})
+		all = append(all, BlocksChangedSinceSnapshot{s.id, changed.encode(), s.isPoint})
 	}
 	return all
 }
@@ -176,7 +198,7 @@ func (l *Ledger) importChanges(all []BlocksChangedSinceSnapshot) error {
 			}
 		}
 		if l.find(c.Snapshot) < 0 {
-			l.snapshots = append(l.snapshots, &snapshot{id: c.Snapshot, changed: changed})
+			l.snapshots = append(l.snapshots, &snapshot{id: c.Snapshot, changed: changed, isPoint: c.IsPoint})
 		}
 	}
 	l.trimSnapshots()

@@ -2,6 +2,7 @@ package ledger
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -78,7 +79,7 @@ func connect(t *testing.T, owner, replica *testCopy) (bytes int64, reason string
 func renew(t *testing.T, owner, replica *testCopy) {
 	t.Helper()
 	generation, err := owner.PrepareGeneration()
-	must(t, errors.Join(err, replica.MergeProposedChangedBlocks(owner.ProposeGeneration(generation, nil, false, owner.TrackedSnapshotIDs()))))
+	must(t, errors.Join(err, replica.MergeProposedChangedBlocks(owner.ProposeGeneration(generation, nil, false, owner.SnapshotIDsForPartner()))))
 	_, err = replica.AcceptGeneration(generation)
 	must(t, errors.Join(err, owner.ConfirmGeneration(generation)))
 }
@@ -235,6 +236,22 @@ func TestChangedBlocksFollowTheReplica(t *testing.T) {
 	replica.edit()
 	if _, known := replica.ChangedSinceSnapshot("s", "d"); known {
 		t.Error("the changed blocks are known after an outside edit")
+	}
+}
+
+func TestRecoveryPointsDisplaceNoSnapshot(t *testing.T) {
+	owner, replica, _ := inSync(t)
+	owner.TrackChangesSinceSnapshot("backup", []string{"d"})
+	must(t, owner.CommitSnapshot("backup", nil))
+	for _, id := range []string{"1", "2", "3", "4", "5"} {
+		owner.TrackChangesSinceRecoveryPoint(id, []string{"d"})
+		must(t, owner.CommitSnapshot(id, nil))
+		renew(t, owner, replica)
+	}
+	owner.restart()
+	have := fmt.Sprint(owner.TrackedSnapshotIDs(), owner.SnapshotIDsForPartner(), replica.TrackedSnapshotIDs())
+	if have != "[5 4 backup] [backup] [backup]" {
+		t.Errorf("the owner tracks and passes on, and the replica tracks %s", have)
 	}
 }
 

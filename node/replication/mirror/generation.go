@@ -60,7 +60,7 @@ func (l *link) renewGenerations() error {
 	defer ticker.Stop()
 	lossy, passed := report.Lossy, report.Snapshots
 	for first := true; ; first = false {
-		tracked := diskLedger.TrackedSnapshotIDs()
+		tracked := diskLedger.SnapshotIDsForPartner()
 		missing := slices.DeleteFunc(slices.Clone(tracked), func(id string) bool { return slices.Contains(passed, id) })
 		if first || len(missing) > 0 || !diskLedger.AreBothCopiesFlushed() {
 			done, err := l.renewGeneration(lossy, missing)

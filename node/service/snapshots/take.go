@@ -192,16 +192,16 @@ func (s *Service) capture(ctx context.Context, g *guest.Guest, store *snapshot.S
 		t.Disks = append(t.Disks, snapshot.Disk{Name: d.Name, Size: d.Size})
 	}
 	t.BootFiles = bootFiles(g.Layout, spec)
+	how := replication.CaptureOptions{ID: t.ID, SkipChangeTracking: options.Passing, IsRecoveryPoint: options.isRecoveryPoint}
 	if m == nil {
 		for _, d := range spec.Disks {
 			t.Files = append(t.Files, g.DiskFileChangeToken(d))
 		}
-		captured, err = g.Primary.Capturer.CaptureOffline(ctx, replication.CaptureOptions{ID: t.ID, SkipChangeTracking: options.Passing})
+		captured, err = g.Primary.Capturer.CaptureOffline(ctx, how)
 	} else {
-		captured, err = g.Primary.Capturer.CaptureLive(ctx, m, replication.CaptureOptions{
-			ID: t.ID, SkipChangeTracking: options.Passing, Memory: !options.NoMemory, Quiesce: options.Quiesce,
-			IsUsableBase: func(id string) bool { return store.HasSnapshotWithMemory(ctx, g.ID, id) },
-		})
+		how.Memory, how.Quiesce = !options.NoMemory, options.Quiesce
+		how.IsUsableBase = func(id string) bool { return store.HasSnapshotWithMemory(ctx, g.ID, id) }
+		captured, err = g.Primary.Capturer.CaptureLive(ctx, m, how)
 	}
 	if err != nil {
 		return t, nil, err
