@@ -194,6 +194,9 @@ func (p *pruner) markLive(ctx context.Context) (packs map[int]bool, err error) {
 			packs[int(p.table.frames[p.table.blocks[best].frame].pack)] = true
 		}
 	})
+	if p.r.options.PrunesBelowDamage {
+		w.isGivenUp = p.isOnlyInDamagedPacks
+	}
 	for _, s := range snapshots {
 		if p.visited[s.ID] {
 			continue
@@ -206,6 +209,20 @@ func (p *pruner) markLive(ctx context.Context) (packs map[int]bool, err error) {
 		}
 	}
 	return packs, nil
+}
+
+// isOnlyInDamagedPacks is false for a block whose pack is absent or incomplete, because that file may return.
+func (p *pruner) isOnlyInDamagedPacks(h Hash) (isDamaged bool) {
+	p.r.mu.RLock()
+	defer p.r.mu.RUnlock()
+	for i := range p.table.copies(h) {
+		pack := p.table.packOf(i)
+		isListed := slices.ContainsFunc(p.seen.notices, func(n notice) bool { return n.Kind == noticeDamaged && slices.Contains(n.packs(), pack.id) })
+		if isDamaged = isListed && p.seen.sizes[pack.id] == pack.size; !isDamaged {
+			break
+		}
+	}
+	return isDamaged
 }
 
 // classify returns the unreferenced packs and the packs to rewrite.

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"vmctl/store/sparse"
 )
 
 // failingBackend fails one read of a whole frame.
@@ -135,4 +137,38 @@ func TestFinishPrune(t *testing.T) {
 		t.Error("a writer still checks every block of its parent")
 	}
 	checkEqual(t, "the disk", readDisk(t, r, kept), noise(1, 1<<16))
+}
+
+func TestPruneBelowDamage(t *testing.T) {
+	t.Parallel()
+	ctx := t.Context()
+	r, backend := newRepository(t, Options{PrunesBelowDamage: true})
+	broken, kept := storeSnapshot(t, r, nil, noise(1, 1<<18), nil), storeSnapshot(t, r, nil, noise(2, 1<<18), nil)
+	must(t, r.Remove(ctx, storeSnapshot(t, r, nil, noise(3, 1<<18), nil).ID))
+	root := r.table.locate(broken.Parts[0].Root)[0]
+	path := filepath.Join(backend.Path, root.pack.file())
+	content := got(os.ReadFile(path))(t)
+	content[root.frameID.at+1] ^= 1
+	wantRefusal := func(when string) {
+		r.DropCache()
+		if _, err := r.Prune(ctx); !errors.Is(err, ErrDamaged) {
+			t.Fatalf("a prune %s: %v", when, err)
+		}
+	}
+	must(t, os.WriteFile(path, content, 0o600))
+	wantRefusal("before a check")
+	got(r.Check(ctx, true))(t)
+	must(t, os.Remove(path))
+	wantRefusal("without the pack")
+	must(t, os.WriteFile(path, content, 0o600))
+	if freed := got(r.Prune(ctx))(t).Freed; freed < 1<<18 {
+		t.Errorf("%d bytes were freed", freed)
+	}
+	got(r.Prune(ctx))(t)
+	checkEqual(t, "the other disk", readDisk(t, r, kept), noise(2, 1<<18))
+
+	all := sparse.Between(0, 1<<18)
+	if data := got(r.stream(ctx, broken.Parts[0]).DataRanges(all))(t); !data.Covers(all.Start, all.End) {
+		t.Errorf("what is damaged counts as a hole: the data is at %v", data)
+	}
 }

@@ -2,6 +2,7 @@ package repository
 
 import (
 	"context"
+	"errors"
 	"slices"
 )
 
@@ -90,9 +91,10 @@ func (n notice) packs() (ids []packID) {
 // walker visits every block that snapshots reference, including tree nodes, and visits each node
 // once. A damaged node ends the walk, because the blocks below it are unknown.
 type walker struct {
-	r       *Repository
-	visited map[visitKey]struct{}
-	each    func(h Hash, length, kind int)
+	r         *Repository
+	visited   map[visitKey]struct{}
+	each      func(h Hash, length, kind int)
+	isGivenUp func(node Hash) bool // if set, the walk continues beside the damaged nodes for which it is true
 }
 
 // visitKey identifies a visited hash tree node. The hash alone is not enough, because the same
@@ -119,6 +121,9 @@ func (w *walker) node(ctx context.Context, t *tree, level int, index int64, h Ha
 	}
 	w.each(h, size, kindTree)
 	node, err := w.r.block(ctx, h, size)
+	if errors.Is(err, ErrDamaged) && w.isGivenUp != nil && w.isGivenUp(h) {
+		err = nil
+	}
 	if err != nil {
 		return err
 	}

@@ -33,6 +33,7 @@ const (
 	pruneInterval       = time.Hour
 	urgentPruneInterval = 2 * time.Minute
 	scrubInterval       = 7 * 24 * time.Hour
+	urgentScrubInterval = 24 * time.Hour
 	// scrubStamp is a file in a source's repository whose time is that of the last scrub.
 	scrubStamp = "scrubbed"
 )
@@ -52,6 +53,8 @@ type inbox struct {
 	pruned     time.Time
 	hasGarbage bool
 	isFull     bool
+
+	scrubbedForPrune time.Time // only pruneIfDue uses it
 }
 
 func (in *inboxes) pin(point string) (unpin func()) {
@@ -137,7 +140,7 @@ func (s *Service) openInbox(ctx context.Context, name string, source records.DRS
 	directory := &repository.DirectoryBackend{Path: dir, ReservedFreeBytes: snapshot.ReservedFreeBytes(total)}
 	box = &inbox{dir: dir, limit: source.Limit, hasGarbage: true, quota: repository.NewQuotaBackend(directory, cmp.Or(source.Limit, total))}
 	box.quota.ExemptsPrunes = true
-	options := repository.Options{HighCompression: true, LockOwnerID: "dr"}
+	options := repository.Options{HighCompression: true, LockOwnerID: "dr", PrunesBelowDamage: true}
 	opened, err := repository.Open(ctx, box.quota, options)
 	if errors.Is(err, repository.ErrUnreachable) && mayCreate {
 		files := durable.FileSystem{}
@@ -182,6 +185,7 @@ func (s *Service) maintainEach(ctx context.Context, interval time.Duration, do f
 }
 
 // pruneIfDue also removes the records that are damaged, which nothing could restore, and which would stop every prune.
+// A damaged hash tree stops them only until a scrub has confirmed it.
 func (s *Service) pruneIfDue(ctx context.Context, source string, box *inbox) error {
 	if !s.inboxes.beginPrune(box) {
 		return box.store.FinishPrune(ctx)
@@ -191,6 +195,10 @@ func (s *Service) pruneIfDue(ctx context.Context, source string, box *inbox) err
 		if box.store.Remove(ctx, key) == nil {
 			s.Journal.Record(events.Alarm, "dr-damaged", "", fmt.Sprintf("the damaged record %s of a recovery point of site %s was removed", key, source))
 		}
+	}
+	if errors.Is(err, repository.ErrDamaged) && time.Since(box.scrubbedForPrune) > urgentScrubInterval {
+		box.scrubbedForPrune = time.Now()
+		err = errors.Join(err, s.scrub(ctx, source, box))
 	}
 	s.inboxes.noteGarbage(source, err != nil, false)
 	return err
@@ -204,17 +212,21 @@ func (s *Service) scrubIfDue(ctx context.Context, source string, box *inbox) err
 		return nil
 	}
 	if err == nil {
-		broken, err := box.store.Scrub(ctx)
-		if err != nil {
+		if err := s.scrub(ctx, source, box); err != nil {
 			return err
-		}
-		if len(broken) > 0 {
-			text := fmt.Sprintf("%d disks in recovery points of site %s are damaged; new points are complete again. Check the drive of %s",
-				len(broken), source, box.dir)
-			s.Journal.Record(events.Alarm, "dr-damaged", "", text)
 		}
 	}
 	return os.WriteFile(stamp, nil, 0o600)
+}
+
+func (s *Service) scrub(ctx context.Context, source string, box *inbox) error {
+	broken, err := box.store.Scrub(ctx)
+	if len(broken) > 0 {
+		text := fmt.Sprintf("%d disks in recovery points of site %s are damaged; new points are complete again. Check the drive of %s",
+			len(broken), source, box.dir)
+		s.Journal.Record(events.Alarm, "dr-damaged", "", text)
+	}
+	return err
 }
 
 // removeStalePoints frees this node's store of the points of guests that have left it, or are no longer replicated.
