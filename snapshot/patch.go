@@ -165,6 +165,15 @@ func commitWithRecord(ctx context.Context, w *repository.SnapshotWriter, record 
 	return FromRepositorySnapshot(stored)
 }
 
+// CheckPresent fails if a snapshot is known to have lost data, without reading any.
+func (s *Store) CheckPresent(ctx context.Context, snapshotKey string) error {
+	stored, err := s.repository.Get(ctx, snapshotKey)
+	if err != nil {
+		return err
+	}
+	return s.repository.CheckPresent(ctx, stored)
+}
+
 // Scrub reads all data, so that later snapshots avoid the damaged packs. It describes the snapshots that cannot be read.
 func (s *Store) Scrub(ctx context.Context) (broken []string, _ error) {
 	result, err := s.repository.Check(ctx, true)

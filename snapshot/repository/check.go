@@ -44,6 +44,31 @@ func (r *Repository) Check(ctx context.Context, readData bool, repairSources ...
 	return c.result, nil
 }
 
+// CheckPresent fails with ErrDamaged if a snapshot needs a pack that is absent or known to be damaged. It reads the hash trees only
+// if the repository has such a pack, and never any data.
+func (r *Repository) CheckPresent(ctx context.Context, s Snapshot) (err error) {
+	w, err := r.BeginSnapshot(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, w.Abort()) }()
+	lost := 0
+	walker := r.newWalker(func(h Hash, _, _ int) {
+		r.mu.RLock()
+		defer r.mu.RUnlock()
+		if !r.table.hasIntactCopy(h) {
+			lost++
+		}
+	})
+	for i := 0; w.distrustParent && err == nil && i < len(s.Parts); i++ {
+		err = walker.part(ctx, s.Parts[i])
+	}
+	if err == nil && lost > 0 {
+		err = fmt.Errorf("%w: %d blocks are lost", ErrDamaged, lost)
+	}
+	return err
+}
+
 // maxUnlockedAttempts limits how often a read-only check or an audit is attempted. Neither writes a
 // lock file, so a prune on another host may change the packs meanwhile, and the check or audit must
 // then start over.
@@ -321,5 +346,6 @@ func (c *checker) checkBlock(ctx context.Context, h Hash, length, kind int) (goo
 		return true, c.publish(ctx) // index the repaired tree node now, because the tree traversal reads it next
 	}
 	c.lost[h] = true
+	c.r.lacksBlocks.Store(true)
 	return false, nil
 }

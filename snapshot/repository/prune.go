@@ -70,6 +70,9 @@ type pruner struct {
 	need       []byte // by index in table.blocks: 1<<kind for a copy that must be kept, otherwise 0
 	visited    map[string]bool
 
+	lacksBlocks bool
+	missed      map[packID]bool // absent packs that snapshots need; their index entries warn the writers
+
 	rewritten []packID // packs that this prune created
 }
 
@@ -94,9 +97,11 @@ func (p *pruner) prune(ctx context.Context) (err error) {
 	p.packCount, p.files = len(r.table.packs), maps.Clone(r.table.files)
 	r.mu.RUnlock()
 	p.need, p.visited = make([]byte, p.blockCount), map[string]bool{}
-	if _, err = p.markLive(ctx); err != nil {
+	needed, err := p.markLive(ctx)
+	if r.lacksBlocks.Store(p.lacksBlocks || err != nil && r.lacksBlocks.Load()); err != nil {
 		return p.explainUnreadableTree(ctx, err)
 	}
+	p.noteMissed(needed)
 	dead, toRewrite := p.classify()
 	// Delete the unreferenced packs first, because rewriting the partly used packs may need their
 	// space.
@@ -192,6 +197,8 @@ func (p *pruner) markLive(ctx context.Context) (packs map[int]bool, err error) {
 		if best >= 0 {
 			p.need[best] |= 1 << kind
 			packs[int(p.table.frames[p.table.blocks[best].frame].pack)] = true
+		} else if !p.r.table.hasIntactCopy(h) {
+			p.lacksBlocks = true
 		}
 	})
 	if p.r.options.PrunesBelowDamage {
@@ -209,6 +216,17 @@ func (p *pruner) markLive(ctx context.Context) (packs map[int]bool, err error) {
 		}
 	}
 	return packs, nil
+}
+
+func (p *pruner) noteMissed(needed map[int]bool) {
+	p.r.mu.RLock()
+	defer p.r.mu.RUnlock()
+	p.missed = map[packID]bool{}
+	for i := range needed {
+		if id := p.table.packs[i].id; p.seen.sizes[id] == 0 {
+			p.missed[id] = true
+		}
+	}
 }
 
 // isOnlyInDamagedPacks is false for a block whose pack is absent or incomplete, because that file may return.
@@ -448,7 +466,7 @@ func (p *pruner) compactIndex(ctx context.Context) error {
 	for name := range p.files {
 		files[name] = &content{}
 	}
-	exists := func(pack packState) bool { _, exists := p.seen.sizes[pack.id]; return exists }
+	exists := func(pack packState) bool { _, exists := p.seen.sizes[pack.id]; return exists || p.missed[pack.id] }
 	r.mu.RLock()
 	small := 0
 	for i, pack := range p.table.packs[:p.packCount] {

@@ -172,3 +172,22 @@ func TestPruneBelowDamage(t *testing.T) {
 		t.Errorf("what is damaged counts as a hole: the data is at %v", data)
 	}
 }
+
+// TestPruneDoesNotHideALostPack checks that the next snapshot reads again what its parent has lost.
+func TestPruneDoesNotHideALostPack(t *testing.T) {
+	t.Parallel()
+	for _, losesIndex := range []bool{false, true} {
+		r, backend := newRepository(t, Options{})
+		disk := noise(1, 1<<18)
+		must(t, r.Remove(t.Context(), storeSnapshot(t, r, nil, disk[:1<<17], nil).ID))
+		lost := r.table.packs[0]
+		parent := storeSnapshot(t, r, nil, disk, nil)
+		if must(t, backend.Remove(t.Context(), lost.id.file())); losesIndex {
+			must(t, backend.Remove(t.Context(), lost.file))
+		}
+		if got(r.Prune(t.Context()))(t); !losesIndex {
+			r = got(Open(t.Context(), backend, Options{}))(t)
+		}
+		checkEqual(t, "the next snapshot", readDisk(t, r, storeSnapshot(t, r, &parent, disk, sparse.Ranges{})), disk)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/klauspost/compress/zstd"
@@ -71,6 +72,8 @@ type Repository struct {
 	encoder *zstd.Encoder
 	decoder *zstd.Decoder
 	frames  frameCache
+
+	lacksBlocks atomic.Bool // the last prune or check has missed a block, whose index entry may be gone too
 
 	loading      sync.Mutex // serializes loading the index
 	mu           sync.RWMutex

@@ -52,7 +52,7 @@ func (r *Repository) BeginSnapshot(ctx context.Context, parent *Snapshot) (*Snap
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("begin a snapshot in %s: %w", r.backend, err), w.Abort())
 	}
-	w.distrustParent, w.adopted = seen.hasUntrusted, seen.adopted
+	w.distrustParent, w.adopted = seen.hasUntrusted || r.lacksBlocks.Load(), seen.adopted
 	if parent != nil {
 		if exists, err := r.snapshotExists(ctx, parent); err != nil {
 			return nil, errors.Join(err, w.Abort())
