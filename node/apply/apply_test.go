@@ -286,3 +286,10 @@ func TestEachNewGuestIsPlacedWhenItIsCreated(t *testing.T) {
 	}
 	expectLines(t, "requests", s.requests, lines{"c: POST /v1/vms {disks:[],name:web}", "b: POST /v1/vms {disks:[],name:db}"})
 }
+
+func TestReplicationOfANamesakeDoesNotCount(t *testing.T) {
+	s := &site{t: t}
+	if _, err := s.run(apply.Options{}, "kind: dr, vm: till, to: hq"); err != nil || len(s.requests) != 1 {
+		t.Errorf("the requests are %q: %v", s.requests, err)
+	}
+}

@@ -31,15 +31,19 @@ func (p *planner) planDR(ctx context.Context, desired *Desired) error {
 	}
 	for _, d := range desired.replications {
 		var current api.DRGuest
-		if i := slices.IndexFunc(status.Guests, func(g api.DRGuest) bool { return g.VM == d.VM && g.IfUnreachable != "" }); i >= 0 {
-			current = status.Guests[i]
+		for _, g := range status.Guests {
+			switch {
+			case g.VM != d.VM || g.IfUnreachable == "":
+			case d.absent():
+				p.add(d.Header, Change{Action: Remove, Reason: "its recovery points stay", run: func(ctx context.Context) ([]string, error) {
+					return nil, client.Disable(ctx, g.UUID, api.DRDisableOptions{})
+				}})
+			case g.UUID == p.guests[d.VM].UUID: // a removed guest may have had the name
+				current = g
+			}
 		}
 		if !d.absent() {
 			p.planReplication(d, current, status.Sites)
-		} else if current.VM != "" {
-			p.add(d.Header, Change{Action: Remove, Reason: "its recovery points stay", run: func(ctx context.Context) ([]string, error) {
-				return nil, client.Disable(ctx, current.UUID, api.DRDisableOptions{})
-			}})
 		}
 	}
 	return nil

@@ -28,6 +28,7 @@ var siteReplies = map[string]string{
 		{"name": "twin", "uuid": "twin1-id", "owner": "a", "state": "stopped"}, {"name": "twin", "uuid": "twin2-id", "owner": "b", "state": "stopped"}]}`,
 	"/v1/pools": `[{"name": "fast", "node": "a", "location": "dir:/fast"}, {"name": "fast", "node": "b", "location": "dir:/fast"},
 		{"name": "fast", "node": "c", "location": "dir:/fast"}, {"name": "slow", "node": "b", "location": "dir:/slow"}]`,
+	"/v1/dr":      `{"sites": [{"name": "hq"}], "guests": [{"vm": "till", "uuid": "removed-id", "site": "hq", "rpo_seconds": 300, "if_unreachable": "wait"}]}`,
 	"/v1/devices": `[{"name": "scanner", "type": "usb", "vm": "old", "mappings": [{"node": "b", "location": "usb:1111:2222"}]}]`,
 	"/v1/backup/places": `[{"name": "nas", "url": "dir:/nas", "plans": [
 		{"vm": "till", "schedule": "daily", "keep": {"daily": 7, "weekly": 4}}, {"vm": "old", "schedule": "daily"}]}]`,

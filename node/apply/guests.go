@@ -307,6 +307,10 @@ func (p *planner) planExistingGuest(ctx context.Context, d *guestDocument, v api
 	}
 	// Run is the desired state. It stays set during a failover, so a guest that is being recovered is left alone.
 	starts := d.State == stateRunning && !v.Run
+	if starts && v.DR != nil && !v.DR.Here {
+		starts = false
+		p.warn(d.Header, "it stays stopped, because it has gone to site %s", v.DR.Site)
+	}
 	if starts && whole.CannotStart != "" {
 		p.refuse(d.Header, "it cannot start: %s", whole.CannotStart)
 	} else if starts {
