@@ -49,6 +49,9 @@ type DRGuest struct {
 	Time       *Time    `json:"time,omitempty"`
 	AgeSeconds *float64 `json:"age_seconds,omitempty"`
 	SentBytes  int64    `json:"sent_bytes,omitempty"` // on the point's last connection
+	// While a point takes long, one of these says how much has been read from the disks, or sent.
+	ReadingBytes int64 `json:"reading_bytes,omitempty"`
+	SendingBytes int64 `json:"sending_bytes,omitempty"`
 	// Only the dialing site has these.
 	Rate          int64  `json:"rate,omitempty"` // bytes per second
 	IfUnreachable string `json:"if_unreachable,omitempty"`
@@ -181,6 +184,7 @@ const (
 	DRSeeding  DRPhase = "seeding"
 	DRWaiting  DRPhase = "listening for the other site"
 	DRSending  DRPhase = "sending"
+	DRChecking DRPhase = "checking the copy"
 	DRStopping DRPhase = "shutting down"
 	DRStarting DRPhase = "starting"
 	DRDone     DRPhase = "done"

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -175,7 +176,9 @@ func drDisable(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "%s is no longer replicated\n", args[0]) })
+	return printResult(c, struct{}{}, func(w *tabwriter.Writer) {
+		fmt.Fprintf(w, "%s is no longer replicated%s\n", args[0], ifElse(c.Bool("delete-points"), ", and its recovery points are deleted", ""))
+	})
 }
 
 func drStatus(c *cli.Context) error {
@@ -198,6 +201,9 @@ func drStatus(c *cli.Context) error {
 func printCopies(w *tabwriter.Writer, copies []api.DRGuest) {
 	fmt.Fprintln(w, "GUEST\tOTHER SITE\tRUNS\tRPO\tCOPY\tSTATE")
 	for _, g := range copies {
+		if slices.ContainsFunc(copies, func(other api.DRGuest) bool { return other.VM == g.VM && other.Site == g.Site && other.UUID != g.UUID }) {
+			g.VM += " (" + g.UUID + ")"
+		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", g.VM, g.Site, ifElse(g.Here, "here", "there"), ifElse(g.RPOSeconds > 0, formatSeconds(g.RPOSeconds), "-"),
 			copyAgeText(g), tableCell(drStateText(g)+reasonSuffix(g.Problem)))
 	}
@@ -211,7 +217,8 @@ func copyAgeText(g api.DRGuest) string {
 }
 
 func drStateText(g api.DRGuest) string {
-	return ifElse(g.State == api.DRLate, "LATE", strings.ReplaceAll(string(g.State), "-", " "))
+	return ifElse(g.State == api.DRLate, "LATE", strings.ReplaceAll(string(g.State), "-", " ")) +
+		ifElse(g.ReadingBytes > 0, ", "+formatBytes(g.ReadingBytes)+" read", "") + ifElse(g.SendingBytes > 0, ", "+formatBytes(g.SendingBytes)+" sent", "")
 }
 
 func drPoints(c *cli.Context) error {

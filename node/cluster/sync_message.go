@@ -134,9 +134,11 @@ type NodeInfo struct {
 	QEMUVersion string       `msgpack:"qemu_version,omitempty"`
 	Console     *ConsoleInfo `msgpack:"console,omitempty"`
 
-	// ReplicatesToSites is set if the node knows disaster recovery. RunningReplicated lists the replicated guests that it runs.
+	// ReplicatesToSites is set if the node knows disaster recovery. RunningReplicated lists the replicated guests that it runs,
+	// and WaitingReplicated those whose start the other site has not confirmed.
 	ReplicatesToSites bool     `msgpack:"replicates_to_sites,omitempty"`
 	RunningReplicated []string `msgpack:"running_replicated,omitempty"`
+	WaitingReplicated []string `msgpack:"waiting_replicated,omitempty"`
 	// MergesSettings is set if the node keeps the history of settings, and records its changes of the tiebreaker and the timing as settings.
 	MergesSettings bool `msgpack:"merges_settings,omitempty"`
 	// ConfigGeneration is the Gen of the pair's ha.ClusterConfig on the node, or 0 if it is unknown.

@@ -58,6 +58,8 @@ type Claim struct {
 	// WasHeld is set if this site has held the guest in any tenure. Otherwise a guest with its UUID is none of the other site's business.
 	WasHeld bool   `msgpack:"was_held,omitempty"`
 	Node    string `msgpack:"node"` // the node that has stored the claim
+	// OwesNotice is set from the end of the replication until the other site has heard of it, and has said who holds the guest.
+	OwesNotice bool `msgpack:"owes_notice,omitempty"`
 	// Revision orders the claims of the same stage.
 	Revision uint64 `msgpack:"revision,omitempty"`
 
@@ -80,7 +82,7 @@ func (c Claim) IsFenced() bool { return c.WasHeld && !c.IsHeld() }
 
 // Next returns the first claim of a later tenure.
 func (c Claim) Next(tenure Tenure, isOwn bool) Claim {
-	return Claim{Tenure: tenure, Site: c.Site, IsOwn: isOwn, WasHeld: c.WasHeld, Former: c.Former, Point: tenure.HandoverPoint}
+	return Claim{Tenure: tenure, Site: c.Site, IsOwn: isOwn, WasHeld: c.WasHeld, OwesNotice: c.OwesNotice, Former: c.Former, Point: tenure.HandoverPoint}
 }
 
 // At returns the claim at a later stage.
@@ -102,7 +104,7 @@ func (c Claim) Learn(theirs Tenure, self string) (_ Claim, isNew bool, _ error) 
 	case theirs.Generation > maxGeneration || len(theirs.Holder)+len(theirs.HandoverPoint)+len(theirs.Name) > 256 ||
 		NextGeneration(theirs.Generation-1, theirs.Holder) != theirs.Generation:
 		return c, false, fmt.Errorf("the other site states the invalid generation %d", theirs.Generation)
-	case theirs.Holder != self && !c.WasHeld:
+	case theirs.Holder != self && !c.WasHeld && (self == Acceptor || c.Tenure.Generation == 0): // there is nothing to keep
 		return c.Next(theirs, false).At(Released), true, nil
 	case theirs.Holder != self:
 		return c.Next(theirs, false), true, nil

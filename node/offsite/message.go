@@ -14,10 +14,15 @@ type Status struct {
 	Stage     Stage  `msgpack:"stage"`
 	Name      string `msgpack:"name,omitempty"`
 	IsRunning bool   `msgpack:"running,omitempty"` // the guest runs, or is about to
+	IsRemoved bool   `msgpack:"removed,omitempty"` // by its holder
 	// Newest is the last point that has arrived whole, and Incomplete the one that has arrived in part.
-	Newest     string `msgpack:"newest,omitempty"`
-	Incomplete string `msgpack:"incomplete,omitempty"`
-	Problem    string `msgpack:"problem,omitempty"`
+	Newest     string   `msgpack:"newest,omitempty"`
+	Incomplete string   `msgpack:"incomplete,omitempty"`
+	Problem    string   `msgpack:"problem,omitempty"`
+	Warning    string   `msgpack:"warning,omitempty"` // of the last handover
+	Activity   Activity `msgpack:"activity,omitempty"`
+	// Verified is the ID of the last MoveRequest for which this site has read its whole copy.
+	Verified string `msgpack:"verified,omitempty"`
 	// Declined is the ID of the last MoveRequest that has failed, and Reason says why.
 	Declined string       `msgpack:"declined,omitempty"`
 	Reason   *model.Error `msgpack:"reason,omitempty"`
@@ -26,6 +31,12 @@ type Status struct {
 	RPO     time.Duration `msgpack:"rpo,omitempty"`
 	Rate    int64         `msgpack:"rate,omitempty"` // bytes per second
 	Request MoveRequest   `msgpack:"request,omitempty"`
+}
+
+// Activity is how far the holder is with a point that takes long. At most one field is not 0.
+type Activity struct {
+	ReadBytes int64 `msgpack:"read,omitempty"`
+	SentBytes int64 `msgpack:"sent,omitempty"`
 }
 
 // MoveRequest asks the holder to hand the guest over.

@@ -1,6 +1,7 @@
 package offsite
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -85,6 +86,9 @@ func (t *transfer) checkSame(ctx context.Context, inbox Inbox, stored Point) err
 	manifest, err := inbox.Store.ManifestOf(ctx, stored.Key)
 	if err == nil && !slices.EqualFunc(manifest.Parts, t.offer.Manifest.Parts, snapshot.SameContent) {
 		return model.Errorf(model.Conflict, "another recovery point has the ID %s, and is never replaced", stored.ID)
+	}
+	if err = cmp.Or(err, inbox.Store.CheckPresent(ctx, stored.Key)); errors.Is(err, repository.ErrDamaged) {
+		return fmt.Errorf("its copy of the point is %w, and the next point repairs it", repository.ErrDamaged)
 	}
 	return err
 }

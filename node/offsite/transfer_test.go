@@ -243,7 +243,8 @@ func TestFullReceiverLosesNothing(t *testing.T) {
 
 func TestDamagedBlocksAreSentAgain(t *testing.T) {
 	s := newSites(t, 2<<20, 1<<40)
-	s.must(s.send(s.take("FIRST"), uncut))
+	first := s.take("FIRST")
+	s.must(s.send(first, uncut))
 	packs, _ := filepath.Glob(filepath.Join(s.inboxDir, "packs", "*", "*"))
 	for _, pack := range packs {
 		data, err := os.ReadFile(pack)
@@ -253,6 +254,9 @@ func TestDamagedBlocksAreSentAgain(t *testing.T) {
 	}
 	if broken, err := s.inbox.Store.Scrub(t.Context()); err != nil || len(broken) == 0 {
 		t.Fatalf("the scrub has found %v: %v", broken, err)
+	}
+	if err := s.send(first, uncut); !errors.As(err, new(Refusal)) { // as for a guest that is stopped
+		t.Errorf("a damaged point was acknowledged again: %v", err)
 	}
 	point := s.take("SECOND")
 	if err := s.send(point, uncut); err == nil || len(s.points()) != 1 {

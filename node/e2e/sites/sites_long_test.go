@@ -248,9 +248,11 @@ func TestOneFileBack(t *testing.T) {
 	if out := w.shell(w.A, till, "echo $kept"); !strings.Contains(out, "memory") {
 		t.Error("the guest has lost its memory")
 	}
+	w.run(w.A, "snapshot", "create", till, "attached", "--no-memory")
 	for i := range sources {
 		w.run(w.A, "vm", "disk", "rm", till, fmt.Sprint("stored", i+1))
 	}
+	w.run(w.A, "snapshot", "restore", till, "attached") // a guest that boots gets no attached disk back
 	w.run(w.A, "snapshot", "rm", till, "before")
 	w.awaitGuest(w.A, till, lab.ReplicaSynced)
 }
@@ -298,11 +300,13 @@ func TestSeedAndRefusals(t *testing.T) {
 	w.shell(w.A, till, "dd if=/dev/urandom of=/dev/vda bs=1M seek=100 count=40 conv=fsync")
 	w.line.set(shape{})
 	w.awaitProblem(w.A, till, "no room")
+	w.line.bytes.Store(0)
 	var points []api.DRPoint
 	if w.decode(&points, w.hq, "dr", "points", till); !slices.ContainsFunc(points, func(p api.DRPoint) bool { return p.ID == last }) {
 		t.Error("a full receiver has lost a point")
 	}
 	w.awaitOutput("older than its RPO", w.hq, "status")
+	w.checkIncremental("the wait for room")
 	w.run(w.hq, "dr", "accept", "leeds", "--limit", "0")
 	w.sendNow(w.A)
 }

@@ -49,28 +49,37 @@ type world struct {
 }
 
 func newWorld(t *testing.T) *world {
-	ctx := t.Context()
-	l, err := lab.NewWithNodes(ctx, binary, 3, t.Logf)
+	w := newEmptyWorld(t, 3)
+	w.must(w.FormCluster(t.Context()))
+	w.run(w.A, "ha", "timing", "4s")
+	w.addSite(w.A, w.accept())
+	return w
+}
+
+// newEmptyWorld has hosts that are off.
+func newEmptyWorld(t *testing.T, hosts int) *world {
+	l, err := lab.NewWithNodes(t.Context(), binary, hosts, t.Logf)
 	if err != nil {
 		t.Fatal(err)
 	}
 	w := &world{T: t, Lab: l, hq: l.Node("c")}
 	t.Cleanup(func() {
-		for i := 0; t.Failed() && i < 3; i++ {
+		for i := 0; t.Failed() && i < hosts; i++ {
 			t.Logf("the agent of %s:\n%s", l.Nodes()[i].Name, lab.TailFile(l.Nodes()[i].AgentLogPath(), 25))
 		}
 		w.must(l.Close())
 	})
-	w.must(l.FormCluster(ctx))
-	w.run(l.A, "ha", "timing", "4s")
 	w.line, err = newLine(l, w.hq.Addr+":7443")
 	w.must(err)
 	t.Cleanup(w.line.close)
+	return w
+}
+
+func (w *world) accept() (token string) {
 	var link api.ConsoleLink
 	w.decode(&link, w.hq, "console", "enable")
 	w.fingerprint = link.Fingerprint
-	w.addSite(l.A, w.run(w.hq, "dr", "accept", "leeds", "--map", "br0=br0"))
-	return w
+	return w.run(w.hq, "dr", "accept", "leeds", "--map", "br0=br0")
 }
 
 func (w *world) addSite(h *lab.Host, token string, flags ...string) {
@@ -116,7 +125,7 @@ func (w *world) copyOf(h *lab.Host, name string) (api.DRGuest, error) {
 	client := h.API()
 	defer client.Close()
 	status, err := api.DRClient{Client: client}.Status(w.Context())
-	if i := slices.IndexFunc(status.Guests, func(g api.DRGuest) bool { return g.VM == name }); i >= 0 {
+	if i := slices.IndexFunc(status.Guests, func(g api.DRGuest) bool { return g.VM == name || g.UUID == name }); i >= 0 {
 		return status.Guests[i], nil
 	}
 	return api.DRGuest{}, errors.Join(err, fmt.Errorf("%s does not list %s", h.Name, name))

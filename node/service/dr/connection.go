@@ -105,6 +105,9 @@ func (w *worker) ask(ctx context.Context, st standing) (standing, error) {
 func (w *worker) keepConnected(ctx context.Context) {
 	for delay := time.Duration(0); wait.Sleep(ctx, delay); delay = min(2*delay+tick/4, maxRedialDelay) {
 		st, err := w.standingOf(w.id)
+		if err == nil && st.owesNotice() {
+			_ = w.giveNotice(ctx, st) // the next round tries again
+		}
 		if err != nil || st.site == nil || !st.isReplicating() {
 			continue
 		}
@@ -146,11 +149,13 @@ func (s *Service) serveSession(ctx context.Context, source string, purpose api.D
 	if err != nil {
 		return err
 	}
-	w := s.workerOf(id)
+	w, theirs := s.workerOf(id), session.Theirs()
+	if theirs.RPO == 0 { // a session that has not noticed its cut would repeat the former RPO
+		w.endSession()
+	}
 	if st, err = w.hear(source, session); err != nil {
 		return err
 	}
-	theirs := session.Theirs()
 	if purpose != api.DRReplicate || !st.claim.IsOwn && st.claim.Tenure.Holder != theirs.Site {
 		_ = session.SendStatus(w.status(st, w.state()))
 		_, _ = session.AwaitGreeting() // returns when the other site has read it, and hangs up
@@ -249,6 +254,9 @@ func (w *worker) hear(site string, session *offsite.Session) (standing, error) {
 			return st, err
 		}
 	}
+	if session.LastHeard().After(w.heard) {
+		w.heard = session.LastHeard()
+	}
 	if isNew && st.claim.IsHeld() {
 		text := fmt.Sprintf("%s has been promoted at another site (generation %d), and must not run here", st.name(), next.Tenure.Generation)
 		w.Journal.Record(events.Alarm, "dr-superseded", st.name(), text)
@@ -261,7 +269,8 @@ func (w *worker) hear(site string, session *offsite.Session) (standing, error) {
 
 // noteStatus stores what the other site's status adds to the guest's progress.
 func (w *worker) noteStatus(st standing, claim offsite.Claim, theirs offsite.Status) error {
-	if !theirs.Tenure.Is(claim.Tenure) || st.source != nil && theirs.RPO == 0 && st.progress == nil {
+	hasEnded := st.source != nil && theirs.RPO == 0 || st.source == nil && st.enabled == nil
+	if !theirs.Tenure.Is(claim.Tenure) || hasEnded && st.progress == nil {
 		return nil
 	}
 	if st.source != nil && theirs.RPO == 0 && st.rpo() != 0 {
@@ -276,7 +285,7 @@ func (w *worker) noteStatus(st standing, claim offsite.Claim, theirs offsite.Sta
 				p.RPO = 0
 			}
 		}
-		if theirs.Stage == offsite.Held {
+		if p.IsRemoved = theirs.IsRemoved; theirs.Stage == offsite.Held {
 			p.Arrived = claim.Tenure.Generation
 		}
 	})
@@ -287,6 +296,7 @@ func (w *worker) status(st standing, now workerState) offsite.Status {
 	mine := offsite.Status{
 		Site: st.self(), Tenure: st.claim.Tenure, Stage: st.claim.Stage, Name: st.name(), Newest: now.newest, Incomplete: now.incomplete,
 		Problem: cmp.Or(now.problems[ofStage], now.problems[ofSending]), Request: now.request, Declined: now.declined, Reason: now.reason,
+		IsRemoved: st.claim.IsOwn && st.isRemoved(), Warning: now.handoverWarning, Activity: now.activity, Verified: now.verifiedMove,
 	}
 	switch {
 	case st.guest != nil && !st.claim.IsFenced():

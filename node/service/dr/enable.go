@@ -134,6 +134,9 @@ func (s *Service) enable(id, name string, settings records.DRGuest) error {
 // Disable implements api.DisasterRecovery.
 func (s *Service) Disable(ctx context.Context, guestName, site string, o api.DRDisableOptions) error {
 	st, err := s.find(guestName, site)
+	if all, _ := s.findAll(guestName, site); err == nil && o.DeletePoints { // a deletion does not guess
+		_, err = onlyOne(guestName, all)
+	}
 	if err != nil {
 		return err
 	}
@@ -141,6 +144,8 @@ func (s *Service) Disable(ctx context.Context, guestName, site string, o api.DRD
 	switch {
 	case st.claim.IsOwn && st.claim.Stage < offsite.Held:
 		err = api.Errorf(api.Conflict, "this site is taking it over")
+	case st.isMoving() || w.state().request.ID != "":
+		err = api.Errorf(api.Conflict, "it is being moved").WithHint("Wait for `vmctl dr move`, or interrupt it.")
 	case st.source != nil:
 		err = w.forget(ctx, st, o)
 	default:
@@ -169,19 +174,48 @@ func (w *worker) disableAtHome(ctx context.Context, st standing, o api.DRDisable
 	switch {
 	case err != nil && !o.Force:
 		return api.Errorf(api.Unsafe, "it may have been promoted: %s", api.AsError(err).Message).WithHint("If you know that it has not, add --force.")
-	case st.claim.IsFenced() && st.guest != nil && o.Force:
-		if err := w.claimOwnDisks(st, 0); err != nil {
+	case st.claim.IsOwn && st.claim.Stage < offsite.Held:
+		return api.Errorf(api.Conflict, "this site is taking it over")
+	case !st.claim.IsOwn && (o.Force || st.isRemoved()):
+		err := w.keepCopy(ctx, st)
+		if err == nil && o.Force && st.hasOwnGuest() {
+			err = w.claimOwnDisks(st, 0)
+		}
+		if err != nil {
 			return err
 		}
 	}
-	if err := w.enabled.Set(w.id, nil); err != nil {
+	hasAnswered := err == nil
+	if err = w.setOwesNotice(true); err == nil {
+		err = w.enabled.Set(w.id, nil)
+	}
+	if err != nil {
 		return err
 	}
 	w.endSession()
-	if st, err = w.standingOf(w.id); err == nil && st.claim.IsHeld() {
-		_, _ = w.ask(ctx, st) // the session may have spoken last
+	if st, err = w.standingOf(w.id); err == nil && hasAnswered {
+		_ = w.giveNotice(ctx, st) // the worker tries again
 	}
 	return nil
+}
+
+// giveNotice tells the other site that the replication has ended. If both sites run the guest, one of them thereby learns to stop it.
+func (w *worker) giveNotice(ctx context.Context, st standing) error {
+	if after, err := w.ask(ctx, st); err != nil || !after.claim.Tenure.Is(st.claim.Tenure) { // a site ignores the word of an earlier tenure
+		return err
+	}
+	return w.setOwesNotice(false)
+}
+
+func (w *worker) setOwesNotice(owes bool) error {
+	w.claimMu.Lock()
+	defer w.claimMu.Unlock()
+	st, err := w.standingOf(w.id)
+	if err != nil || st.claim.OwesNotice == owes {
+		return err
+	}
+	st.claim.OwesNotice = owes
+	return w.storeClaim(w.id, st.claim)
 }
 
 // forget ends the accepting site's part. Its claim stays, so that a former holder still learns of a promotion.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -24,9 +25,9 @@ const (
 
 // clearances holds why guests may start without asking the other site. A restarted agent knows none.
 type clearances struct {
-	mu      sync.Mutex
-	byGuest map[string]clearance
-	running []string // the replicated guests that this node has last advertised
+	mu               sync.Mutex
+	byGuest          map[string]clearance
+	running, waiting []string // the replicated guests that this node has last advertised
 }
 
 type clearance struct {
@@ -59,40 +60,47 @@ func (c *clearances) pass(id string) {
 	c.update(id, func(c *clearance) { *c = clearance{seenUntil: uptime() + runningMemory} })
 }
 
-// runningHere returns the guests that run on this node and must ask before a cold start.
-func (s *Service) runningHere() (ids []string) {
+// gatedHere returns this node's guests that must ask before a cold start: those that run, and those that have got no answer.
+func (s *Service) gatedHere() (running, waiting []string) {
 	enabled, _ := s.enabled.All() // without them, the other nodes ask
-	for id := range enabled {
-		if g := s.Guests.Get(id); g != nil && g.IsRunning() && g.ShouldRun() {
-			ids = append(ids, id)
+	for _, id := range slices.Sorted(maps.Keys(enabled)) {
+		switch g := s.Guests.Get(id); {
+		case g == nil || !g.ShouldRun():
+		case g.IsRunning():
+			running = append(running, id)
+		case g.IsOwner() && s.clearances.of(id).refusal != nil:
+			waiting = append(waiting, id)
 		}
 	}
-	slices.Sort(ids)
-	return ids
+	return running, waiting
 }
 
 // Advertise tells the other nodes which guests they have seen running.
 func (s *Service) Advertise(info *cluster.NodeInfo) {
-	info.ReplicatesToSites, info.RunningReplicated = true, s.runningHere()
+	info.ReplicatesToSites = true
+	info.RunningReplicated, info.WaitingReplicated = s.gatedHere()
 }
 
 func (s *Service) observeRunning(all []standing) {
-	running := s.runningHere()
+	running, waiting := s.gatedHere()
 	for _, st := range all {
 		if st.guest == nil || st.enabled == nil {
 			continue
 		}
 		isSeen := slices.Contains(running, st.id) || s.isRunningElsewhere(st.id)
+		waitsAtOwner := !st.guest.IsOwner() && slices.Contains(s.Peers.Info(st.guest.OwnerName()).WaitingReplicated, st.id)
 		s.clearances.update(st.id, func(c *clearance) {
 			if !st.guest.ShouldRun() { // the other site may promote a stopped guest at once
 				c.seenUntil, c.refusal = 0, nil
 			} else if isSeen {
 				c.seenUntil, c.refusal = uptime()+runningMemory, nil
+			} else if waitsAtOwner { // this node may have missed a short stop, and a failover must not end the waiting
+				c.seenUntil = 0
 			}
 		})
 	}
-	if !slices.Equal(running, s.clearances.running) {
-		s.clearances.running = running
+	if !slices.Equal(running, s.clearances.running) || !slices.Equal(waiting, s.clearances.waiting) {
+		s.clearances.running, s.clearances.waiting = running, waiting
 		s.Peers.TriggerSync()
 	}
 }
@@ -134,6 +142,7 @@ func (s *Service) Confirm(ctx context.Context, id string) error {
 	if err != nil && !st.enabled.StartsIfUnreachable {
 		refusal := api.Errorf(api.Unsafe, "start %s: site %s has not confirmed that it does not run there: %s. "+
 			"If you know that it does not, use `vmctl vm start %[1]s --confirm-not-promoted`", st.name(), st.claim.Site, api.AsError(err).Message)
+		defer signal(s.changed)
 		return s.clearances.update(id, func(c *clearance) { c.refusal, c.askedAt = refusal, uptime() }).refusal
 	}
 	if err != nil {

@@ -6,6 +6,8 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -58,6 +60,7 @@ func (s *Service) Move(ctx context.Context, guestName, site string, o api.DRMove
 	case o.Here:
 		err = w.requestMove(ctx, st, request, o, report)
 	default:
+		report(api.DRSending, 0)
 		select {
 		case w.sending <- struct{}{}:
 			work.Warnings, err = w.handOver(ctx, request, report)
@@ -80,7 +83,10 @@ func (s *Service) Move(ctx context.Context, guestName, site string, o api.DRMove
 		return work, err
 	}
 	if work.Phase = api.DRDone; o.Here {
-		work.Warnings = w.state().warnings
+		now := w.state()
+		if work.Warnings = slices.Clone(now.warnings); now.theirs.Warning != "" {
+			work.Warnings = append(work.Warnings, plain(now.theirs.Warning))
+		}
 	}
 	return work, nil
 }
@@ -137,7 +143,11 @@ func (w *worker) requestMove(ctx context.Context, st standing, request offsite.M
 	defer w.update(func(now *workerState) { now.request = offsite.MoveRequest{} })
 	connectedAt := time.Now()
 	return w.until(ctx, func(st standing, now workerState) (bool, error) {
-		report(api.DRSending, 0)
+		if now.offeredMove == request.ID && now.verifiedMove != request.ID {
+			report(api.DRChecking, 0)
+		} else {
+			report(api.DRSending, now.theirs.Activity.SentBytes)
+		}
 		switch {
 		case st.claim.IsOwn:
 			return true, nil
@@ -192,12 +202,18 @@ func (w *worker) handOver(ctx context.Context, request offsite.MoveRequest, repo
 		return nil, err
 	}
 	defer op.Leave()
-	for round := 1; ; round++ {
+	for rounds := 0; ; {
 		began := time.Now()
 		if _, err := w.sendPatiently(ctx, request, report); err != nil {
 			return nil, err
 		}
-		if time.Since(began) < shortRound || round == maxRounds {
+		report(api.DRChecking, 0)
+		if isVerified, err := w.awaitVerification(ctx, request); err != nil {
+			return nil, err
+		} else if !isVerified {
+			continue
+		}
+		if rounds++; time.Since(began) < shortRound || rounds == maxRounds {
 			break
 		}
 	}
@@ -209,6 +225,7 @@ func (w *worker) handOver(ctx context.Context, request offsite.MoveRequest, repo
 		return nil, err
 	}
 	warnings, err = w.commitMove(ctx, g, op, request, report)
+	w.update(func(now *workerState) { now.handoverWarning = strings.Join(warnings, "; ") })
 	stored, isStored := g.OwnedOperations().Find(op.Record().Is)
 	if !isStored || w.Guests.IsAgentStopping() {
 		return warnings, cmp.Or(err, error(api.Errorf(api.Conflict, "this node has lost the guest, whose new owner ends the move")))

@@ -10,7 +10,6 @@ import (
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/offsite"
-
 	"vmctl/snapshot"
 	"vmctl/vm/wait"
 )
@@ -86,7 +85,18 @@ func (s *Service) Promote(ctx context.Context, guestName, site string, o api.DRP
 	if o.As != "" && len(o.Also) > 0 {
 		return work, api.Errorf(api.Usage, "--as names one guest, and %d are promoted", len(o.Also)+1)
 	}
-	list, release, err := s.candidates(ctx, site, append([]string{guestName}, o.Also...), o.Point)
+	names := append([]string{guestName}, o.Also...)
+	if len(names) > 1 && o.Point == "" { // a command that was interrupted can be repeated
+		names = slices.DeleteFunc(names, func(name string) bool {
+			st, err := s.find(name, site)
+			isPromoted := err == nil && st.claim.IsHeld() && st.guest != nil && st.claim.Point != ""
+			if isPromoted {
+				work.Warnings = append(work.Warnings, "this site already has "+name)
+			}
+			return isPromoted
+		})
+	}
+	list, release, err := s.candidates(ctx, site, names, o.Point)
 	defer release()
 	if err = cmp.Or(err, s.checkMapping(mapping)); err != nil {
 		return work, err
@@ -96,18 +106,18 @@ func (s *Service) Promote(ctx context.Context, guestName, site string, o api.DRP
 			return work, err
 		}
 	}
-	for _, c := range list {
+	for i, c := range list {
 		w := s.workerOf(c.id)
 		work.VM, work.Phase = c.name(), api.DRWaiting
 		onProgress(work)
 		claim, point, err := w.claimByForce(ctx, began, o, mapping)
-		if err != nil {
-			return work, err
+		if err == nil {
+			work.Phase = api.DRStarting
+			onProgress(work)
+			err = w.awaitTakeover(ctx, claim.Tenure)
 		}
-		work.Phase = api.DRStarting
-		onProgress(work)
-		if err := w.awaitTakeover(ctx, claim.Tenure); err != nil {
-			return work, err
+		if err != nil {
+			return work, withUntried(err, list[i+1:])
 		}
 		work.Warnings = append(work.Warnings, w.state().warnings...)
 		work.Started = append(work.Started, api.DRStarted{
@@ -116,6 +126,14 @@ func (s *Service) Promote(ctx context.Context, guestName, site string, o api.DRP
 	}
 	work.Phase = api.DRDone
 	return work, nil
+}
+
+func withUntried(err error, rest []candidate) error {
+	failure := *api.AsError(err)
+	for _, c := range rest {
+		failure.Hint = strings.TrimSpace(failure.Hint + " " + c.name() + " has not been promoted.")
+	}
+	return &failure
 }
 
 func (s *Service) checkPromotable(ctx context.Context, c candidate, o api.DRPromoteOptions, mapping offsite.Mapping) error {
@@ -164,7 +182,7 @@ func (w *worker) claimByForce(ctx context.Context, began time.Time, o api.DRProm
 		}
 		generation := offsite.NextGeneration(st.claim.Tenure.Generation, st.self())
 		claim = st.claim.Next(offsite.Tenure{Generation: generation, Holder: st.self(), Starts: !point.Spec.Template, Name: o.As}, true)
-		claim.Point, claim.Mapping = point.ID, mapping
+		claim.Point, claim.Mapping, w.promoted = point.ID, mapping, generation
 		return true, w.storeClaim(w.id, claim)
 	}
 	for {

@@ -67,7 +67,12 @@ func (w *worker) receive(ctx context.Context, offer offsite.Offer, receive func(
 		w.report(ctx, ofReceiving, err)
 		return err
 	}
-	point, err := receive(inbox)
+	var point offsite.Point
+	room := func() int64 { return w.roomFor(ctx, st) }
+	if err = w.shortage.refusal(room); err == nil || offer.Move != nil {
+		point, err = receive(inbox)
+		w.shortage.note(err, room)
+	}
 	contents := w.readInbox(ctx, st)
 	if errors.Is(err, offsite.ErrDisconnected) {
 		return err
@@ -91,7 +96,10 @@ func (w *worker) receive(ctx context.Context, offer offsite.Offer, receive func(
 	if err != nil || offer.Move == nil {
 		return err
 	}
-	return w.checkCouldTakeOver(ctx, st, point, offer.Move.Name)
+	if err = w.checkCouldTakeOver(ctx, st, point, offer.Move.Name); err == nil {
+		w.update(func(now *workerState) { now.offeredMove = offer.Move.ID })
+	}
+	return err
 }
 
 func (w *worker) expire(ctx context.Context, st standing, inbox offsite.Inbox, points []offsite.Point, isFull bool) {
@@ -111,7 +119,8 @@ func (s *Service) isInUse(point snapshot.Snapshot) bool {
 	st, err := s.standingOf(point.VM)
 	isAwaited := st.claim.Point == point.ID && st.claim.Stage < offsite.Held &&
 		(st.claim.IsOwn || st.progress == nil || st.progress.Arrived < st.claim.Tenure.Generation)
-	return err != nil || isAwaited || s.inboxes.isPinned(point.ID) || snapshots.ReaderOf(s.Guests, point.ID) != nil
+	standsForGuest := st.source != nil && st.guest != nil && st.claim.IsFenced() && st.claim.Tenure.HandoverPoint == point.ID // see removeMoved
+	return err != nil || isAwaited || standsForGuest || s.inboxes.isPinned(point.ID) || snapshots.ReaderOf(s.Guests, point.ID) != nil
 }
 
 // serveReads lets a source list its guests and their points, and read those.

@@ -8,7 +8,9 @@ import (
 	"slices"
 	"time"
 
+	"vmctl/node/guest"
 	"vmctl/node/offsite"
+	"vmctl/node/records"
 	"vmctl/node/service/snapshots"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
@@ -21,10 +23,28 @@ const pointsPerRPO = 3
 type outbox struct {
 	nextAt    time.Time // of the next point
 	retryAt   time.Time // after a failure
+	sentBytes int64     // of the current point
 	unsent    string    // a point whose transfer was cut off
 	delivered string
 	receiver  string // the site that has acknowledged it
 	answered  string // the last MoveRequest
+	refused   string // a point that the other site has, and did not acknowledge again
+	lastRead  reading
+}
+
+// rereadPause is how many times longer than its last point took a stopped guest is left alone, if only a read can show a change.
+const rereadPause = 20
+
+// reading describes the last point that this agent has taken.
+type reading struct {
+	point    string
+	revision records.GuestRecordRevision // which every start, restore and change of owner raises
+	until    time.Time
+}
+
+// stillHolds reports whether a stopped guest equals the point, unless another program has written to its disks lately.
+func (r reading) stillHolds(g *guest.Guest, point snapshot.Snapshot) bool {
+	return r.point == point.ID && r.revision == *g.State().Record().Revision() && time.Now().Before(r.until) && snapshots.IsUnchangedWhereKnown(g, point)
 }
 
 // sendPoints sends for as long as this site holds the guest. It takes a point only while the other site is connected, so that
@@ -52,7 +72,7 @@ func (w *worker) sendPoints(ctx context.Context) {
 			w.moveOnRequest(ctx, theirs.Request)
 		case time.Now().Before(out.retryAt):
 		case st.claim.IsHeld() && st.guest != nil && theirs.Stage == offsite.Released && st.rpo() > 0 && (isResuming || time.Now().After(out.nextAt)):
-			_, err := w.sendPoint(ctx, st, now.session, nil, nil)
+			_, err := w.sendPoint(ctx, st, now.session, nil, func(int64) {})
 			w.concludeAttempt(ctx, st, err)
 		case !st.claim.IsOwn && handover != "" && theirs.Stage == offsite.Known && theirs.Newest != handover:
 			w.concludeAttempt(ctx, st, w.resend(ctx, st, now.session))
@@ -86,27 +106,40 @@ func (w *worker) sendPoint(ctx context.Context, st standing, session *offsite.Se
 	out, theirs := &w.outbox, session.Theirs()
 	wanted := cmp.Or(out.unsent, theirs.Incomplete)
 	taken := time.Now()
+	show, hide := w.showActivity()
+	defer hide()
+	if len(own) > 0 {
+		point = own[len(own)-1]
+	}
 	switch i := slices.IndexFunc(own, func(p snapshot.Snapshot) bool { return p.ID == wanted && p.ID != out.delivered }); {
 	case i >= 0:
 		point, taken = own[i], own[i].Time
-	case len(own) > 0 && snapshots.IsUnchanged(st.guest, own[len(own)-1]):
-		point, out.nextAt = own[len(own)-1], taken.Add(st.rpo()/pointsPerRPO)
+	case point.ID != out.refused && (snapshots.IsUnchanged(st.guest, point) || move == nil && out.lastRead.stillHolds(st.guest, point)):
+		out.nextAt = taken.Add(st.rpo() / pointsPerRPO)
 	default:
-		if len(own) > 0 {
-			point = own[len(own)-1]
-		}
-		if point, err = w.Snapshots.TakeRecoveryPoint(ctx, st.guest, point.ID); err != nil {
+		revision := *st.guest.State().Record().Revision()
+		if point, err = w.Snapshots.TakeRecoveryPoint(ctx, st.guest, point.ID, func(read int64) { show(offsite.Activity{ReadBytes: read}) }); err != nil {
 			return point, fmt.Errorf("take a recovery point: %w", err)
 		}
+		out.lastRead = reading{point.ID, revision, time.Now().Add(rereadPause * time.Since(taken))}
 		out.nextAt, taken = taken.Add(st.rpo()/pointsPerRPO), point.Time
 		w.removeLocalPoints(ctx, point.ID, theirs.Newest)
 	}
-	before := session.SentBytes()
-	err = session.Send(ctx, offsite.Outgoing{Store: store, Point: point, Age: max(0, time.Since(taken)), Move: move, OnProgress: onProgress})
+	if point.ID != out.unsent {
+		out.sentBytes = 0
+	}
+	before, beforeCut := session.SentBytes(), out.sentBytes
+	err = session.Send(ctx, offsite.Outgoing{Store: store, Point: point, Age: max(0, time.Since(taken)), Move: move, OnProgress: func(sent int64) {
+		out.sentBytes = beforeCut + sent
+		show(offsite.Activity{SentBytes: out.sentBytes})
+		onProgress(out.sentBytes)
+	}})
 	out.unsent = ""
 	switch {
 	case errors.Is(err, offsite.ErrDisconnected):
 		out.unsent = point.ID
+	case errors.As(err, new(offsite.Refusal)) && point.ID == theirs.Newest:
+		out.refused = point.ID
 	case errors.Is(err, repository.ErrDamaged): // the next point reads the guest's disks again
 		_, failure := store.Scrub(ctx)
 		err = errors.Join(err, failure)
@@ -118,6 +151,21 @@ func (w *worker) sendPoint(ctx context.Context, st standing, session *offsite.Se
 	out.delivered, out.receiver = point.ID, theirs.Site
 	w.removeLocalPoints(ctx, point.ID)
 	return point, w.updateProgress(w.id, func(p *progress) { p.Point, p.Taken, p.SentBytes = point.ID, taken, session.SentBytes()-before })
+}
+
+// activityInterval is long, because both sites store what they show.
+const activityInterval = 10 * time.Second
+
+func (w *worker) showActivity() (show func(offsite.Activity), hide func()) {
+	shownAt := time.Now()
+	set := func(a offsite.Activity) { w.update(func(now *workerState) { now.activity = a }) }
+	show = func(a offsite.Activity) {
+		if time.Since(shownAt) > activityInterval {
+			shownAt = time.Now()
+			set(a)
+		}
+	}
+	return show, func() { set(offsite.Activity{}) }
 }
 
 // resend gives the point of a handover to a node of the other site that lacks it.

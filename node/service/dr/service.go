@@ -75,13 +75,15 @@ func New(lifetime context.Context, base service.Base, db *store.DB, deps Deps) *
 
 // progress is what the responsible node tells the others about a guest's copy. Nothing that decides who runs it is in here.
 type progress struct {
-	Name      string        `msgpack:"name"`
-	RPO       time.Duration `msgpack:"rpo"` // 0 once the dialing site has ended the replication
-	Point     string        `msgpack:"point,omitempty"`
-	Taken     time.Time     `msgpack:"taken,omitempty"` // when the guest last equalled the point
-	SentBytes int64         `msgpack:"sent_bytes,omitempty"`
-	Problem   string        `msgpack:"problem,omitempty"`
-	Arrived   uint64        `msgpack:"arrived,omitempty"` // the last generation that the other site has taken over
+	Name      string           `msgpack:"name"`
+	RPO       time.Duration    `msgpack:"rpo"` // 0 once the dialing site has ended the replication
+	Point     string           `msgpack:"point,omitempty"`
+	Taken     time.Time        `msgpack:"taken,omitempty"` // when the guest last equalled the point
+	SentBytes int64            `msgpack:"sent_bytes,omitempty"`
+	Problem   string           `msgpack:"problem,omitempty"`
+	Activity  offsite.Activity `msgpack:"activity,omitempty"`
+	IsRemoved bool             `msgpack:"removed,omitempty"` // at the other site
+	Arrived   uint64           `msgpack:"arrived,omitempty"` // the last generation that the other site has taken over
 }
 
 // standing is what is stored about one guest. Its pointers are nil for what does not exist.
@@ -156,6 +158,10 @@ func (s *Service) storeClaim(id string, claim offsite.Claim) error {
 }
 
 func (s *Service) updateProgress(id string, change func(*progress)) error {
+	return s.changeProgress(id, true, change)
+}
+
+func (s *Service) changeProgress(id string, mayCreate bool, change func(*progress)) error {
 	s.progressMu.Lock()
 	defer s.progressMu.Unlock()
 	before, err := s.progress.Get(id)
@@ -163,7 +169,7 @@ func (s *Service) updateProgress(id string, change func(*progress)) error {
 	if before != nil {
 		next = *before
 	}
-	if change(&next); err != nil || before != nil && next == *before {
+	if change(&next); err != nil || before == nil && !mayCreate || before != nil && next == *before {
 		return err
 	}
 	return s.progress.Set(id, &next)
@@ -188,6 +194,24 @@ func (st standing) mustStop() bool {
 // isMoving reports whether the guest has a stored move.
 func (st standing) isMoving() bool {
 	return st.guest != nil && st.guest.State().Record().Operations.Has(operation.OfKind(operation.MoveSite))
+}
+
+// isRemoved reports whether the guest's holder, which may be either site, has removed it.
+func (st standing) isRemoved() bool {
+	if st.claim.IsOwn {
+		return st.claim.Stage == offsite.Held && st.guest == nil
+	}
+	return st.progress != nil && st.progress.IsRemoved
+}
+
+// isHandedOver reports whether this site has given the guest up, and has not heard that the other has taken it.
+func (st standing) isHandedOver() bool {
+	return !st.claim.IsOwn && st.claim.WasHeld && st.claim.Tenure.HandoverPoint != "" && st.rpo() > 0 &&
+		st.progress != nil && st.progress.Arrived < st.claim.Tenure.Generation
+}
+
+func (st standing) owesNotice() bool {
+	return st.claim.OwesNotice && st.site != nil && st.enabled == nil
 }
 
 func (st standing) name() string {
@@ -261,7 +285,7 @@ func (s *Service) Run(ctx context.Context) {
 		s.updateAlarms(all)
 		due = nil
 		for _, st := range all {
-			if st.isReplicating() || st.claim.Stage == offsite.Known || st.claim.Stage == offsite.Cleared || st.mustStop() {
+			if st.isReplicating() || st.claim.Stage == offsite.Known || st.claim.Stage == offsite.Cleared || st.mustStop() || st.owesNotice() {
 				due = append(due, st.id)
 			}
 		}
@@ -289,15 +313,27 @@ func signal(c chan struct{}) {
 	}
 }
 
-// find returns the guest with a name or UUID. site, which may be empty, tells guests of the same name apart.
+// find returns the guest with a name or UUID. site, which may be empty, tells guests of the same name apart. A name that a site has
+// used again means the guest that it still replicates.
 func (s *Service) find(name, site string) (standing, error) {
-	all, err := s.standings()
+	all, err := s.findAll(name, site)
 	if err != nil {
 		return standing{}, err
 	}
-	all = slices.DeleteFunc(all, func(st standing) bool {
+	isCurrent := func(st standing) bool { return st.rpo() > 0 && !st.isRemoved() }
+	return onlyOne(name, slices.DeleteFunc(slices.Clone(all), func(st standing) bool {
+		return !isCurrent(st) && slices.ContainsFunc(all, func(other standing) bool { return other.claim.Site == st.claim.Site && isCurrent(other) })
+	}))
+}
+
+func (s *Service) findAll(name, site string) ([]standing, error) {
+	all, err := s.standings()
+	return slices.DeleteFunc(all, func(st standing) bool {
 		return !st.isListed() || st.id != name && st.name() != name || site != "" && st.claim.Site != site
-	})
+	}), err
+}
+
+func onlyOne(name string, all []standing) (standing, error) {
 	switch len(all) {
 	case 0:
 		return standing{}, api.Errorf(api.NotFound, "no replicated guest is named %.70q", name).WithHint("`vmctl dr status` lists them.")
@@ -305,7 +341,7 @@ func (s *Service) find(name, site string) (standing, error) {
 		return all[0], nil
 	}
 	return standing{}, api.Errorf(api.Conflict, "%d replicated guests are named %s", len(all), name).
-		WithHint("Choose one with --site, or by the UUID that `vmctl dr status --output json` shows.")
+		WithHint("Give the UUID that `vmctl dr status` shows, or --site if their sites differ.")
 }
 
 // NodeFor implements api.DisasterRecovery.

@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/cluster"
 	"vmctl/node/offsite"
 	"vmctl/node/operation"
 	"vmctl/node/records"
@@ -106,6 +109,10 @@ func TestStartWaitsForTheOtherSite(t *testing.T) {
 		s.claim(1, offsite.Held, true)
 		s.Must(s.dr.sites.Set("hq", nil))
 		s.WantRefusal(s.Do("till", api.Start), api.Unsafe, "has not confirmed")
+		var info cluster.NodeInfo
+		if s.dr.Advertise(&info); len(info.WaitingReplicated) != 1 {
+			t.Error("the other nodes do not learn that the guest waits")
+		}
 		s.dr.clearances.permit(s.id)
 		if time.Sleep(5 * tick); s.QEMU.Running() != 1 {
 			t.Error("the start was given up")
@@ -184,5 +191,65 @@ func TestDisksAreKeptOnlyUnderALease(t *testing.T) {
 		if err := s.dr.workerOf(s.id).release(t.Context(), st); !errors.Is(err, errLeaseAwaited) {
 			t.Errorf("a node without the lease releases the guest: %v", err)
 		}
+	})
+}
+
+func TestLongPointShowsItsProgress(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		s.claim(1, offsite.Held, true)
+		w := s.dr.workerOf(s.id)
+		defer task.Start(t.Context(), w.followClaim)()
+		shown := func() int64 { synctest.Wait(); return s.dr.Copies()[0].SendingBytes }
+		show, hide := w.showActivity()
+		show(offsite.Activity{SentBytes: 1})
+		early := shown()
+		time.Sleep(activityInterval + tick)
+		show(offsite.Activity{SentBytes: 2})
+		late := shown()
+		if hide(); early != 0 || late != 2 || shown() != 0 {
+			t.Errorf("the status shows %d, %d and %d bytes", early, late, shown())
+		}
+	})
+}
+
+func TestMoveRefusesDisable(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		s.claim(2, offsite.Released, true)
+		s.dr.workerOf(s.id).update(func(now *workerState) { now.request.ID = "failback" })
+		s.Must(s.dr.sites.Set("hq", nil))
+		s.WantRefusal(s.dr.Disable(t.Context(), "till", "", api.DRDisableOptions{}), api.Conflict, "being moved")
+	})
+}
+
+func TestDamagedRecordDoesNotStopPrunes(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		dir := filepath.Join(s.StateDir, "points")
+		store, err := snapshot.NewLocalStore(dir).Open(t.Context())
+		s.Must(errors.Join(err, os.WriteFile(filepath.Join(dir, "snapshots", strings.Repeat("a", 32)), []byte("rot"), 0o600)))
+		prune := func() error { return s.dr.pruneIfDue(t.Context(), "leeds", &inbox{store: store, hasGarbage: true}) }
+		if first, second := prune(), prune(); first == nil || second != nil || len(s.Logged("dr-damaged")) != 1 {
+			t.Errorf("the prunes end with %v and %v, and report %q", first, second, s.Logged("dr-damaged"))
+		}
+	})
+}
+
+func TestFailoverDoesNotEndTheWaiting(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		s := newShop(n)
+		s.id = n.AddPeerGuest(agenttest.Spec("db", specs.ProtectRestart))
+		s.Must(errors.Join(s.dr.enable(s.id, "db", records.DRGuest{RPO: time.Minute}), s.dr.sites.Set("hq", nil)))
+		s.claim(1, offsite.Held, true)
+		confirmAfter := func(running, waiting []string) error {
+			info := agenttest.CurrentPeerInfo()
+			info.RunningReplicated, info.WaitingReplicated = running, waiting
+			n.SyncFromPeer(cluster.SyncMessage{Node: info})
+			all, err := s.dr.standings()
+			s.Must(err)
+			s.dr.observeRunning(all)
+			return s.dr.Confirm(t.Context(), s.id)
+		}
+		s.Must(confirmAfter([]string{s.id}, nil))
+		s.Must(confirmAfter(nil, nil))
+		s.WantRefusal(confirmAfter(nil, []string{s.id}), api.Unsafe, "has not confirmed")
 	})
 }

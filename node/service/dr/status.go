@@ -83,17 +83,26 @@ func (s *Service) viewGuest(st standing) api.DRGuest {
 		}
 	}
 	if p := st.progress; p != nil {
+		view.ReadingBytes, view.SendingBytes = p.Activity.ReadBytes, p.Activity.SentBytes
 		if view.Problem, view.Point, view.SentBytes = p.Problem, p.Point, p.SentBytes; p.Point != "" {
 			view.Time, view.AgeSeconds = &api.Time{Time: p.Taken}, new(max(0, time.Since(p.Taken).Seconds()))
 		}
 	}
 	switch {
-	case st.claim.IsOwn && st.claim.Stage < offsite.Held:
+	case view.Node != s.Node && view.Node != "" && !s.Peers.IsReachable(view.Node):
+		view.Problem = "node " + view.Node + " does not answer"
+	case st.isRemoved():
+		view.Problem = fmt.Sprintf("site %s has removed the guest; if that was meant, run `vmctl dr disable %s` at its home site", view.Site, st.id)
+	}
+	switch {
+	case st.claim.IsOwn && st.claim.Stage < offsite.Held || st.isHandedOver():
 		view.State = api.DRTakingOver
 	case st.enabled != nil && st.guest != nil && st.site == nil:
 		view.State, view.Problem = api.DRLate, fmt.Sprintf("the site is unknown here; run `vmctl dr site add %s`", view.Site)
 	case st.enabled != nil && st.guest != nil && st.isOfFormerID():
 		view.State, view.Problem = api.DRLate, fmt.Sprintf("the site was added anew; run `vmctl dr enable %s`", view.VM)
+	case st.enabled != nil && st.claim.IsOwn && st.isRemoved():
+		view.State, view.Problem = api.DREnded, fmt.Sprintf("the guest was removed; site %s misses it until `vmctl dr disable %s`", view.Site, st.id)
 	case !st.isReplicating() || st.rpo() == 0 || st.claim.IsHeld() && st.guest == nil:
 		view.State, view.Problem = api.DREnded, ""
 	case view.Time == nil && view.Problem == "":
@@ -117,6 +126,8 @@ func (s *Service) updateAlarms(responsible []standing) {
 			reason = ": " + view.Problem
 		}
 		switch {
+		case view.State == api.DRTakingOver && reason != "" && !view.Here:
+			raised[[2]string{alarmLate, subject}] = fmt.Sprintf("%s was handed over to site %s, and may not be running%s", view.VM, view.Site, reason)
 		case view.State == api.DRTakingOver && reason != "":
 			raised[[2]string{alarmLate, subject}] = fmt.Sprintf("%s cannot be taken over from site %s%s", view.VM, view.Site, reason)
 		case view.State == api.DRLate && view.Time == nil:

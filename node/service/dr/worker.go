@@ -18,9 +18,12 @@ type worker struct {
 
 	sending   chan struct{} // full while a point is taken or sent, and during a move
 	receiving sync.Mutex    // held while the inbox is changed
+	shortage  shortage      // guarded by receiving
 	outbox    outbox        // guarded by sending
 
 	reportedRunning time.Time // when the other site last said that it runs the guest; guarded by claimMu
+	heard           time.Time // when it last said anything; guarded by claimMu
+	promoted        uint64    // the generation that a command to this agent has claimed; guarded by claimMu
 
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced by wake
@@ -32,13 +35,16 @@ type workerState struct {
 	sessionEnded chan struct{}    // closed once it has stored all that it has received
 	theirs       offsite.Status   // the last status, on a session of any purpose
 
-	newest, incomplete string // of the inbox
-	problems           [problemKinds]string
-	request            offsite.MoveRequest
-	declined           string // names the request or the takeover that has failed last
-	reason             *api.Error
-	warnings           []string // of the last takeover
-	isPointWanted      bool     // ahead of the interval
+	newest, incomplete        string // of the inbox
+	problems                  [problemKinds]string
+	request                   offsite.MoveRequest
+	declined                  string // names the request or the takeover that has failed last
+	reason                    *api.Error
+	warnings                  []string // of the last takeover
+	handoverWarning           string
+	activity                  offsite.Activity
+	offeredMove, verifiedMove string // IDs of requests
+	isPointWanted             bool   // ahead of the interval
 }
 
 // The activities that can have a problem, in the order in which they are reported.
@@ -105,6 +111,7 @@ func (w *worker) run(ctx context.Context) {
 	tasks.Go(func() { w.followClaim(ctx) })
 	tasks.Go(func() { w.keepConnected(ctx) })
 	tasks.Go(func() { w.sendPoints(ctx) })
+	tasks.Go(func() { w.verifyForMoves(ctx) })
 	tasks.Wait()
 	w.update(func(now *workerState) { now.problems = [problemKinds]string{} })
 }

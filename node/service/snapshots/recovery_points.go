@@ -22,7 +22,7 @@ var ErrBusy = errors.New("the guest is busy")
 
 // TakeRecoveryPoint takes a snapshot of a guest's disks for another site. Such a snapshot is not listed, is no ancestor of the
 // next one, and gives way to every command. previousID names the guest's last point, if any.
-func (s *Service) TakeRecoveryPoint(ctx context.Context, g *guest.Guest, previousID string) (snapshot.Snapshot, error) {
+func (s *Service) TakeRecoveryPoint(ctx context.Context, g *guest.Guest, previousID string, onProgress func(readBytes int64)) (snapshot.Snapshot, error) {
 	switch now := g.State(); {
 	case now.LocalState().DiskFailure != "":
 		return snapshot.Snapshot{}, fmt.Errorf("a disk has failed: %s", now.LocalState().DiskFailure)
@@ -45,7 +45,7 @@ func (s *Service) TakeRecoveryPoint(ctx context.Context, g *guest.Guest, previou
 	defer watchSpace(watched, s.StateDir, cancel)()
 	options := captureOptions{SnapshotOptions: api.SnapshotOptions{Name: "recovery-point", NoMemory: true}, isRecoveryPoint: true, previousID: previousID}
 	wasRunning := g.State().Machine()
-	point, err := s.captureAndStore(watched, g, options, store, api.SnapshotProgress{}, func(api.SnapshotProgress) {})
+	point, err := s.captureAndStore(watched, g, options, store, api.SnapshotProgress{}, func(p api.SnapshotProgress) { onProgress(p.DoneBytes) })
 	if now := g.State(); err != nil && ctx.Err() == nil && (taking.Err() != nil || now.Machine() != wasRunning || now.Starting()) {
 		return point, fmt.Errorf("%w: a command has interrupted the point", ErrBusy)
 	} else if err != nil {
@@ -56,9 +56,14 @@ func (s *Service) TakeRecoveryPoint(ctx context.Context, g *guest.Guest, previou
 
 // IsUnchanged reports whether a stopped guest is known to equal a snapshot.
 func IsUnchanged(g *guest.Guest, snap snapshot.Snapshot) bool {
+	return IsUnchangedWhereKnown(g, snap) && !slices.Contains(snap.Files, "")
+}
+
+// IsUnchangedWhereKnown is IsUnchanged, but ignores the disks whose changes only a read reveals, such as shared ones.
+func IsUnchangedWhereKnown(g *guest.Guest, snap snapshot.Snapshot) bool {
 	spec := g.Spec()
 	spec.OriginalName = "" // a snapshot's record omits it
-	isSame := func(d specs.Disk, token string) bool { return token != "" && g.DiskFileChangeToken(d) == token }
+	isSame := func(d specs.Disk, token string) bool { return g.DiskFileChangeToken(d) == token }
 	return snap.RunState == string(vm.StateStopped) && !g.IsRunning() && !g.ShouldRun() && len(specs.Differences(spec, snap.Spec)) == 0 &&
 		slices.EqualFunc(spec.Disks, snap.Files, isSame)
 }

@@ -1,0 +1,180 @@
+//go:build long
+
+package sites
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/packaging/lab"
+)
+
+// newSmallWorld has one host at the shop.
+func newSmallWorld(t *testing.T) *world {
+	w := newEmptyWorld(t, 3)
+	w.must(w.A.PowerOn(t.Context()))
+	w.must(w.hq.PowerOn(t.Context()))
+	w.addSite(w.A, w.accept())
+	return w
+}
+
+// replicateIdle creates a guest without an operating system, and waits for its copy.
+func (w *world) replicateIdle(name string, flags ...string) (uuid string) {
+	v, err := w.A.CreateFirmwareGuest(w.Context(), name, flags...)
+	w.must(err)
+	w.run(w.A, "dr", "enable", name, "--rpo", "1m")
+	w.awaitCopy(w.A, v.UUID)
+	return v.UUID
+}
+
+// TestPromotionDuringAFailback loses the shop after it has been handed the guest, and before it has started it.
+func TestPromotionDuringAFailback(t *testing.T) {
+	w := newWorld(t)
+	uuid := w.replicateIdle(till, "--start", "--protection", "restart")
+	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.must(w.Witness.PowerCut(t.Context()))
+	w.refused("keeps trying", w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
+	if out := w.run(w.hq, "dr", "status"); !strings.Contains(out, "taking over") {
+		t.Error("hq does not show that the guest runs nowhere")
+	}
+	w.line.set(shape{isDown: true})
+	w.powerCycleShop(func() { w.run(w.hq, "dr", "promote", till, "--confirm-site-off") })
+	w.awaitOutput(till, w.A, "vm", "ls")
+	w.checkNothingStarts(uuid)
+	w.line.set(shape{})
+	w.awaitOutput("diverged-4", w.A, "snapshot", "ls", till)
+	w.run(w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
+	w.awaitGuest(w.A, till, lab.GuestInState("running"))
+}
+
+// TestDisableWithoutTheLine checks that only one site runs each guest once the line is back.
+func TestDisableWithoutTheLine(t *testing.T) {
+	w := newSmallWorld(t)
+	w.replicateIdle("moved", "--start")
+	w.replicateIdle("promoted", "--start")
+	w.run(w.A, "dr", "move", "moved", "--to", "hq", "--timeout", "1s")
+	w.line.set(shape{isDown: true})
+	w.run(w.hq, "dr", "promote", "promoted", "--confirm-site-off")
+	w.run(w.A, "dr", "disable", "moved", "--force")
+	w.run(w.A, "dr", "disable", "promoted", "--force")
+	w.run(w.A, "vm", "start", "moved")
+	w.must(w.A.KillAgent())
+	w.must(w.A.StartAgent(t.Context()))
+	w.awaitProblem(w.hq, "moved", "not connected")
+	w.line.set(shape{})
+	for name, hosts := range map[string][2]*lab.Host{"moved": {w.A, w.hq}, "promoted": {w.hq, w.A}} {
+		w.awaitOutput("diverged-", hosts[1], "snapshot", "ls", name)
+		w.awaitGuest(hosts[1], name, lab.GuestInState("stopped"))
+		w.awaitGuest(hosts[0], name, lab.GuestInState("running"))
+		w.await(func() error {
+			if copied, err := w.copyOf(w.hq, name); err != nil || copied.State != api.DREnded {
+				return fmt.Errorf("hq has not heard of the end: %+v, %v", copied, err)
+			}
+			return nil
+		})
+	}
+}
+
+func TestOlderPointDiscardsNoNewerCopy(t *testing.T) {
+	w := newSmallWorld(t)
+	w.createTill("none")
+	w.enable()
+	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.write(w.hq, "only-in-copy")
+	w.awaitCopy(w.A, till)
+	w.run(w.hq, "vm", "rm", till, "--force")
+	last, err := w.copyOf(w.A, till)
+	w.must(err)
+	w.run(w.hq, "dr", "promote", till, "--confirm-site-off")
+	w.awaitCopy(w.A, till)
+	w.refused("restore till: it has gone", w.A, "snapshot", "restore", till, "diverged-4")
+	w.run(w.A, "dr", "disable", till, "--force")
+	w.run(w.A, "snapshot", "restore", till, "superseded-"+strings.ToLower(last.Point[:8]))
+	w.run(w.A, "vm", "start", till)
+	w.checkDisk(w.A, till, "/dev/vda", "only-in-copy")
+}
+
+func TestFormerGuestIsChanged(t *testing.T) {
+	w := newSmallWorld(t)
+	w.replicateIdle(till, "--start")
+	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	plan := filepath.Join(t.TempDir(), "site.yaml")
+	w.must(os.WriteFile(plan, []byte("name: till\nstate: running\n"), 0o600))
+	w.run(w.A, "apply", "-f", plan)
+	w.run(w.A, "vm", "disk", "add", till, "1M,name=extra")
+	w.run(w.A, "vm", "rename", till, "renamed")
+	var moved api.DRProgress
+	if w.decode(&moved, w.A, "dr", "move", "renamed", "--from", "hq", "--timeout", "1s"); !strings.Contains(strings.Join(moved.Warnings, ""), "killed") {
+		t.Errorf("the warnings %q do not say that the guest was killed", moved.Warnings)
+	}
+	w.run(w.A, "vm", "disk", "add", "renamed", "--from", "replaced-3:extra")
+}
+
+func TestNameIsUsedAgain(t *testing.T) {
+	w := newSmallWorld(t)
+	removed := w.replicateIdle(till)
+	w.run(w.A, "vm", "rm", till)
+	current := w.replicateIdle(till)
+	w.run(w.hq, "dr", "promote", till, "--confirm-site-off")
+	if v := w.awaitGuest(w.hq, till, lab.GuestInState("running")); v.UUID != current {
+		t.Error("the removed guest was promoted")
+	}
+	w.awaitProblem(w.hq, removed, "has removed the guest")
+	w.awaitOutput(current, w.hq, "dr", "status")
+	w.refused("2 replicated guests", w.hq, "dr", "disable", till, "--delete-points")
+}
+
+func TestPromotionIsRepeated(t *testing.T) {
+	w := newSmallWorld(t)
+	w.replicateIdle("db")
+	w.replicateIdle(till)
+	w.run(w.hq, "dr", "promote", "db", "--confirm-site-off")
+	w.run(w.hq, "dr", "promote", "db", till, "--confirm-site-off")
+	w.awaitGuest(w.hq, till, lab.GuestInState("running"))
+}
+
+func TestCopyOfAStoppedGuestIsRepaired(t *testing.T) {
+	w := newSmallWorld(t)
+	w.createTill("none")
+	w.write(w.A, "stopped")
+	w.run(w.A, "vm", "kill", till)
+	w.enable()
+	w.awaitCopy(w.A, till) // by now, the disk's file is old enough to be known as unchanged
+	packs, _ := filepath.Glob(filepath.Join(w.hq.StateDir(), "dr", "leeds", "packs", "*", "*"))
+	for _, pack := range packs {
+		w.must(os.Remove(pack))
+	}
+	if w.sendNow(w.A); w.line.bytes.Load() < dataSize {
+		t.Fatal("the copy counts as current without its data")
+	}
+	w.run(w.hq, "dr", "promote", till, "--confirm-site-off")
+	w.checkDisk(w.hq, till, "/dev/vda", "stopped")
+}
+
+func TestFailbackOntoADamagedCopy(t *testing.T) {
+	w := newSmallWorld(t)
+	w.createTill("none")
+	w.enable()
+	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.write(w.hq, "at-hq")
+	w.awaitCopy(w.A, till)
+	w.must(w.A.PowerCut(t.Context()))
+	packs, _ := filepath.Glob(filepath.Join(w.A.StateDir(), "snapshots", "packs", "*", "*"))
+	for _, pack := range packs {
+		data, err := os.ReadFile(pack)
+		if w.must(err); len(data) > 8<<20 {
+			data[len(data)/2]++
+			w.must(os.WriteFile(pack, data, 0o600))
+		}
+	}
+	w.must(w.A.PowerOn(t.Context()))
+	w.refused("damaged", w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
+	w.awaitCopy(w.A, till)
+	w.run(w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
+	w.awaitGuest(w.A, till, isStreamed)
+	w.checkDisk(w.A, till, "/dev/vda", "at-hq")
+}

@@ -1,0 +1,143 @@
+package dr
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/offsite"
+	"vmctl/node/service"
+	"vmctl/node/service/snapshots"
+	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
+	"vmctl/vm"
+	"vmctl/vm/specs"
+)
+
+// release follows another site's tenure. Unless this site has handed the guest over, it keeps the guest's disks.
+func (w *worker) release(ctx context.Context, st standing) error {
+	claim, g := st.claim, st.guest
+	claim.Former = st.formerSpec()
+	switch {
+	case claim.Tenure.HandoverPoint != "" && st.source != nil:
+		if err := w.importHandoverPoint(ctx, st); err != nil { // the next transfer is larger, and the former guest stays
+			w.Log.Warn("cannot add the point of a handover to the site's history", "guest", w.id, "error", err)
+		}
+	case claim.Tenure.HandoverPoint == "" && st.hasOwnGuest():
+		name, err := w.keepDisks(ctx, st)
+		if err != nil {
+			return err
+		}
+		text := fmt.Sprintf("%s is stopped, because another site has taken it over; snapshot %s keeps what it has written here", g.Name(), name)
+		w.Journal.Record(events.Warning, "dr-released", g.Name(), text)
+	}
+	if claim.Tenure.HandoverPoint == "" && st.site != nil {
+		if err := w.keepCopy(ctx, st); err != nil {
+			return err
+		}
+	}
+	if w.readInbox(ctx, st); ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return w.advance(claim, offsite.Released)
+}
+
+// formerSpec returns the spec of this site's former guest, which a user can still change, or nil.
+func (st standing) formerSpec() *specs.Spec {
+	if st.hasOwnGuest() {
+		return new(st.guest.State().Record().OwnSpec())
+	}
+	return st.claim.Former
+}
+
+var errLeaseAwaited = errors.New("nobody has confirmed yet that this node has the guest's latest disks")
+
+// keepDisks takes a snapshot of the former guest. Without a lease, a failover may have outdated this node's disks.
+func (w *worker) keepDisks(ctx context.Context, st standing) (name string, _ error) {
+	if now := st.guest.State(); !now.HasLease() || now.PendingFailover() != nil {
+		return "", errLeaseAwaited
+	}
+	name = fmt.Sprint("diverged-", st.claim.Tenure.Generation)
+	if _, err := w.Snapshots.ShowSnapshot(ctx, w.id, name); err == nil {
+		return name, nil
+	}
+	options := api.SnapshotOptions{Name: name, NoMemory: true, Description: "the disks when site " + st.claim.Site + " had taken over"}
+	if _, err := w.Snapshots.TakeSnapshot(ctx, w.id, options, func(api.SnapshotProgress) {}); err != nil {
+		return "", service.Prefixed("keep the disks of "+st.guest.Name(), err)
+	}
+	return name, nil
+}
+
+// keepCopy makes a snapshot of the one point that the dialing site has received, because the guest continues from another state.
+func (w *worker) keepCopy(ctx context.Context, st standing) error {
+	w.receiving.Lock()
+	defer w.receiving.Unlock()
+	inbox, err := w.inboxOf(ctx, st)
+	if err != nil {
+		return err
+	}
+	contents, err := inbox.List(ctx)
+	if err != nil || len(contents.Points) == 0 {
+		return err
+	}
+	point := contents.Newest()
+	name := "superseded-" + strings.ToLower(point.ID[:snapshots.MinIDPrefix])
+	if all, err := inbox.Store.ListOfGuest(ctx, w.id); err != nil || slices.ContainsFunc(all, func(s snapshot.Snapshot) bool { return s.Name == name }) {
+		return err
+	}
+	local, _, _ := w.localize(st, point, "", offsite.Mapping{})
+	spec := snapshots.InstantRestoreSpec(local)
+	host, _ := w.Hardware.For(ctx, spec)
+	spec.UUID = w.id
+	record, _ := json.Marshal(snapshot.Record{ // plain data always encodes
+		ID: rand.Text(), VM: w.id, Name: name, Node: w.Node, Time: point.Taken, Description: "the last copy from site " + st.claim.Site,
+		Spec: spec.WithDefaults(host), Disks: point.Disks, Bytes: point.Bytes, RunState: string(vm.StateStopped),
+	})
+	if _, err := inbox.Store.CopyDisks(ctx, point.Key, inbox.Store, record, "", func(int64) {}); errors.Is(err, repository.ErrDamaged) {
+		w.Journal.Record(events.Alarm, "dr-damaged", st.name(), fmt.Sprintf("the last copy of %s cannot be kept: %s", st.name(), describe(err)))
+		return nil
+	} else if err != nil {
+		return service.Prefixed("keep the last copy of "+st.name(), err)
+	}
+	w.Journal.Record(events.Warning, "dr-released", st.name(), fmt.Sprintf("%s continues from another state; snapshot %s keeps its last copy", st.name(), name))
+	return nil
+}
+
+// importHandoverPoint makes the guest's last state at this site a part of its history, and the base of the next transfer.
+func (w *worker) importHandoverPoint(ctx context.Context, st standing) error {
+	w.receiving.Lock()
+	defer w.receiving.Unlock()
+	inbox, err := w.inboxOf(ctx, st)
+	if err != nil {
+		return err
+	}
+	from, err := w.Snapshots.OpenStoreOf(ctx, st.claim.Node)
+	if err != nil {
+		return err
+	}
+	list, err := from.ListOfGuest(ctx, w.id)
+	if i := slices.IndexFunc(list, func(p snapshot.Snapshot) bool { return p.ID == st.claim.Tenure.HandoverPoint }); i >= 0 {
+		return inbox.Import(ctx, from, list[i], func(int64) {})
+	}
+	return cmp.Or(err, fmt.Errorf("node %s lacks it", st.claim.Node))
+}
+
+// removeMoved frees the accepting site of a guest that has gone home. Both sites have all of its data, and a later point
+// shows that the other one could read it.
+func (w *worker) removeMoved(ctx context.Context, st standing) error {
+	if st.progress == nil || st.progress.Arrived != st.claim.Tenure.Generation || st.claim.Tenure.HandoverPoint == "" {
+		return nil
+	}
+	_, points, err := w.pointsOf(ctx, st)
+	if i := slices.IndexFunc(points, func(p offsite.Point) bool { return p.ID == st.claim.Tenure.HandoverPoint }); i < 0 || i == len(points)-1 {
+		return err
+	}
+	return w.Agent.Remove(ctx, w.id, false)
+}
