@@ -131,6 +131,7 @@ func TestPromotedPostgreSQL(t *testing.T) {
 	}
 	w.line.bytes.Store(0)
 	w.awaitGuest(w.hq, lab.GuestName, isStreamed)
+	t.Logf("the disks had been streamed after %.0f s", time.Since(began).Seconds())
 	w.awaitOutput("diverged-2", w.A, "snapshot", "ls", lab.GuestName)
 	w.run(w.A, "dr", "move", lab.GuestName, "--from", "hq", "--timeout", "1s")
 	var points []api.DRPoint

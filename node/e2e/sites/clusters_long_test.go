@@ -1,0 +1,138 @@
+//go:build long
+
+package sites
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/packaging/lab"
+)
+
+// grow makes three hosts a cluster.
+func (w *world) grow(name string, hosts []*lab.Host) {
+	ctx, first := w.Context(), hosts[0]
+	for _, h := range hosts {
+		w.must(h.PowerOn(ctx))
+	}
+	w.run(first, "cluster", "init", name)
+	w.must(hosts[1].JoinVia(ctx, first))
+	w.run(first, "ha", "timing", "6s")
+	w.run(first, "cluster", "grow")
+	w.must(hosts[2].JoinVia(ctx, first))
+	w.must(first.WaitForEtcd(ctx, patience))
+}
+
+// TestThreeHostsAtEachSite loses a site with two guests, which change their hosts at both sites.
+func TestThreeHostsAtEachSite(t *testing.T) {
+	w, ctx := newEmptyWorld(t, 6), t.Context()
+	shop, office := []*lab.Host{w.A, w.B, w.Node("d")}, []*lab.Host{w.hq, w.Node("e"), w.Node("f")}
+	w.grow("shop", shop)
+	w.grow("office", office)
+	w.addSite(w.B, w.accept())
+	w.createTill("restart")
+	_, err := w.B.CreateFirmwareGuest(ctx, "db", "--start", "--protection", "restart")
+	w.must(err)
+	w.run(w.A, "dr", "enable", "db", "--rpo", "1m")
+	w.enable()
+	for _, h := range shop[1:] {
+		w.awaitGuest(w.A, till, lab.ReplicaSynced)
+		w.write(w.A, "before-"+h.Name)
+		w.run(w.A, "migrate", till, "--to", h.Name)
+		w.sendNow(h)
+	}
+	w.checkIncremental("two migrations")
+
+	w.must(lab.PowerCutAtOnce(ctx, shop...))
+	w.run(office[1], "dr", "promote", "db", till, "--confirm-site-off")
+	w.checkDisk(w.hq, till, "/dev/vda", "before-d")
+	w.awaitGuest(w.hq, till, isStreamed)
+	w.awaitGuest(w.hq, till, lab.ReplicaSynced)
+	w.run(w.hq, "migrate", till, "--to", "f")
+	w.write(w.hq, "promoted")
+	for _, h := range shop {
+		w.must(h.PowerOn(ctx))
+	}
+	for _, name := range []string{till, "db"} {
+		w.awaitOutput("diverged-2", w.A, "snapshot", "ls", name)
+		for _, h := range shop {
+			w.refused("would run twice", h, "vm", "start", name)
+		}
+	}
+	for _, name := range []string{till, "db"} {
+		w.run(w.B, "dr", "move", name, "--from", "hq", "--timeout", "1s")
+		w.awaitGuest(w.A, name, lab.ReplicaSynced)
+		w.awaitCopy(w.hq, name)
+	}
+	w.checkDisk(w.A, till, "/dev/vda", "promoted")
+	w.checkIncremental("the failbacks")
+	w.awaitOutput("[]", w.hq, "--output", "json", "vm", "ls")
+}
+
+func TestSharedStorage(t *testing.T) {
+	w, ctx := newEmptyWorld(t, 3), t.Context()
+	w.must(w.StartCeph(ctx))
+	w.must(w.FormCluster(ctx))
+	w.run(w.A, "ha", "timing", "6s")
+	for _, h := range []*lab.Host{w.A, w.B} {
+		w.run(h, "pool", "add", "san", lab.CephLocation, "--shared", "--default")
+	}
+	w.addSite(w.A, w.accept())
+	w.createTill("restart")
+	w.enable()
+	w.awaitGuest(w.A, till, lab.ReplicaSynced)
+	w.run(w.A, "migrate", till)
+
+	last := ""
+	for _, text := range []string{"first-run", "second-run"} {
+		w.write(w.B, text)
+		w.run(w.B, "vm", "kill", till)
+		if w.sendNow(w.B).Point == last {
+			t.Fatal("the guest has run, and has no new point")
+		}
+		w.await(func() error {
+			before := last
+			if last = w.sendNow(w.B).Point; last != before {
+				return fmt.Errorf("the stopped guest was read again, for point %s", last)
+			}
+			return nil
+		})
+		w.run(w.B, "vm", "start", till)
+	}
+	w.write(w.B, "in-ceph")
+	w.run(w.B, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.checkDisk(w.hq, till, "/dev/vda", "in-ceph")
+	w.write(w.hq, "at-hq")
+	w.run(w.B, "dr", "move", till, "--from", "hq", "--timeout", "1s")
+	w.checkDisk(w.B, till, "/dev/vda", "at-hq")
+	w.checkIncremental("the round trip")
+}
+
+// TestHostOfTheRelease checks that no host that would start a guest without asking is part of a site that replicates.
+func TestHostOfTheRelease(t *testing.T) {
+	w, ctx := newEmptyWorld(t, 4), t.Context()
+	released, err := lab.ThirdRelease.BuildVmctl(ctx, repoRoot)
+	w.must(err)
+	w.B.SetAgentBinary(released)
+	w.Node("d").SetAgentBinary(released)
+	w.must(w.FormCluster(ctx))
+	token := w.accept()
+	w.refused("Upgrade all hosts", w.A, "dr", "site", "add", "hq", "https://"+w.line.listener.Addr().String(), "--token", token, "--fingerprint", w.fingerprint)
+	w.run(w.hq, "cluster", "init", "office")
+	if err := w.Node("d").JoinVia(ctx, w.hq); err == nil || !strings.Contains(err.Error(), "too old") {
+		t.Errorf("a host of the release joins a site that replicates: %v", err)
+	}
+
+	w.must(w.B.KillAgent())
+	w.B.SetAgentBinary(binary)
+	w.must(w.B.StartAgent(ctx))
+	client := w.A.API()
+	defer client.Close()
+	w.await(func() error {
+		options := api.DRSiteOptions{URLs: []string{w.line.listener.Addr().String()}, Fingerprints: []string{w.fingerprint}, Token: token}
+		_, err := api.DRClient{Client: client}.AddSite(ctx, "hq", options)
+		return err
+	})
+}
