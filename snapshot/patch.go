@@ -151,6 +151,22 @@ func (s *Store) CopyDisks(ctx context.Context, snapshotKey string, to *Store, re
 	return commitWithRecord(ctx, w, record, provenance)
 }
 
+// Duplicate stores a snapshot's content under another record, without reading it.
+func (s *Store) Duplicate(ctx context.Context, snapshotKey string, record []byte) (err error) {
+	stored, err := s.repository.Get(ctx, snapshotKey)
+	if err != nil {
+		return err
+	}
+	w, err := s.repository.BeginSnapshot(ctx, &stored)
+	if err != nil {
+		return err
+	}
+	if err = w.InheritAll(); err == nil {
+		_, err = commitWithRecord(ctx, w, record, "")
+	}
+	return errors.Join(err, w.Abort())
+}
+
 func commitWithRecord(ctx context.Context, w *repository.SnapshotWriter, record []byte, provenance string) (Snapshot, error) {
 	var r Record
 	if err := json.Unmarshal(record, &r); err != nil {

@@ -80,6 +80,11 @@ func (c Claim) IsHeld() bool { return c.IsOwn && c.Stage >= Cleared }
 // IsFenced reports whether this site's guest is a former one, which must not run.
 func (c Claim) IsFenced() bool { return c.WasHeld && !c.IsHeld() }
 
+// Abandons reports whether the tenure has begun from another state than a point of an earlier one, so that only the point may have its writes.
+func (c Claim) Abandons(p Point) bool {
+	return p.Generation < c.Tenure.Generation && c.Tenure.HandoverPoint == "" && c.Point != p.ID
+}
+
 // Next returns the first claim of a later tenure.
 func (c Claim) Next(tenure Tenure, isOwn bool) Claim {
 	return Claim{Tenure: tenure, Site: c.Site, IsOwn: isOwn, WasHeld: c.WasHeld, OwesNotice: c.OwesNotice, Former: c.Former, Point: tenure.HandoverPoint}
@@ -104,7 +109,7 @@ func (c Claim) Learn(theirs Tenure, self string) (_ Claim, isNew bool, _ error) 
 	case theirs.Generation > maxGeneration || len(theirs.Holder)+len(theirs.HandoverPoint)+len(theirs.Name) > 256 ||
 		NextGeneration(theirs.Generation-1, theirs.Holder) != theirs.Generation:
 		return c, false, fmt.Errorf("the other site states the invalid generation %d", theirs.Generation)
-	case theirs.Holder != self && !c.WasHeld && (self == Acceptor || c.Tenure.Generation == 0): // there is nothing to keep
+	case theirs.Holder != self && !c.WasHeld:
 		return c.Next(theirs, false).At(Released), true, nil
 	case theirs.Holder != self:
 		return c.Next(theirs, false), true, nil

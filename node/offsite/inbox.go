@@ -15,15 +15,17 @@ import (
 
 // Inbox holds the points that have arrived of one guest. Only one goroutine at a time may add to it.
 type Inbox struct {
-	Store *snapshot.Store
-	Guest string // its UUID
+	Store      *snapshot.Store
+	Guest      string // its UUID
+	Generation uint64 // in which points arrive now
 }
 
 // Receipt is what the receiver stores with a point, as its provenance. The times are those of the receiver's clock.
 type Receipt struct {
-	Sequence uint64    `json:"sequence"`
-	Received time.Time `json:"received"`
-	Taken    time.Time `json:"taken"`
+	Sequence   uint64    `json:"sequence"`
+	Generation uint64    `json:"generation,omitempty"`
+	Received   time.Time `json:"received"`
+	Taken      time.Time `json:"taken"`
 	// Progress is set if the snapshot is no point, but only the base of the next transfer.
 	Progress *progress `json:"progress,omitempty"`
 }
@@ -53,6 +55,7 @@ type Contents struct {
 	latest Point // of either kind
 
 	recordBytes int // of the whole store
+	generation  uint64
 }
 
 // Newest returns the last point that has arrived, or the zero Point.
@@ -82,7 +85,7 @@ func (c Contents) Find(id string) (_ Point, found bool) {
 // List reads the inbox.
 func (in Inbox) List(ctx context.Context) (c Contents, _ error) {
 	snapshots, recordBytes, err := in.Store.MeasureAndList(ctx, in.Guest)
-	c.recordBytes = recordBytes
+	c.recordBytes, c.generation = recordBytes, in.Generation
 	var all []Point
 	for _, snap := range snapshots {
 		if p := (Point{Snapshot: snap}); snap.RecoveryPoint && json.Unmarshal([]byte(snap.Provenance), &p.Receipt) == nil {
@@ -107,7 +110,8 @@ func (in Inbox) baseRecord() []byte {
 }
 
 func (c Contents) nextReceipt(taken time.Time, p *progress) (provenance string) {
-	text, _ := json.Marshal(Receipt{Sequence: c.latest.Sequence + 1, Received: time.Now(), Taken: taken, Progress: p}) // plain data always encodes
+	receipt := Receipt{Sequence: c.latest.Sequence + 1, Generation: c.generation, Received: time.Now(), Taken: taken, Progress: p}
+	text, _ := json.Marshal(receipt) // plain data always encodes
 	return string(text)
 }
 

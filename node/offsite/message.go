@@ -14,6 +14,7 @@ type Status struct {
 	Stage     Stage  `msgpack:"stage"`
 	Name      string `msgpack:"name,omitempty"`
 	IsRunning bool   `msgpack:"running,omitempty"` // the guest runs, or is about to
+	IsLeaving bool   `msgpack:"leaving,omitempty"` // this site is handing it over
 	IsRemoved bool   `msgpack:"removed,omitempty"` // by its holder
 	// Newest is the last point that has arrived whole, and Incomplete the one that has arrived in part.
 	Newest     string   `msgpack:"newest,omitempty"`

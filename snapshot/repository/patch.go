@@ -33,6 +33,17 @@ func (w *SnapshotWriter) AddPatchedStream(ctx context.Context, name string, size
 	})
 }
 
+// InheritAll adds all parts of the parent as they are, even if they are damaged.
+func (w *SnapshotWriter) InheritAll() (err error) {
+	if w.parent == nil {
+		return fmt.Errorf("the parent snapshot: %w", ErrNotFound)
+	}
+	for _, part := range w.parent.Parts {
+		err = errors.Join(err, w.addPart(part, func() (Hash, error) { return part.Root, nil }))
+	}
+	return err
+}
+
 // Parts returns the parts that have been added.
 func (w *SnapshotWriter) Parts() []SnapshotPart {
 	w.mu.Lock()

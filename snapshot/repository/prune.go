@@ -37,6 +37,9 @@ func (r *Repository) Prune(ctx context.Context) (PruneResult, error) { return r.
 // must check every block that they inherit.
 func (r *Repository) FinishPrune(ctx context.Context) (PruneResult, error) { return r.prune(ctx, true) }
 
+// lossPatience is how long a prune waits for an absent pack; see Options.PrunesBelowDamage.
+const lossPatience = 24 * time.Hour
+
 // pruneKey marks the context of a prune.
 type pruneKey struct{}
 
@@ -201,8 +204,14 @@ func (p *pruner) markLive(ctx context.Context) (packs map[int]bool, err error) {
 			p.lacksBlocks = true
 		}
 	})
+	mayReturn := 0
 	if p.r.options.PrunesBelowDamage {
-		w.isGivenUp = p.isOnlyInDamagedPacks
+		w.onDamage = func(node Hash) {
+			since, _ := p.r.missedSince.LoadOrStore(node, p.r.now())
+			if !p.isOnlyInDamagedPacks(node) && p.r.now().Sub(since.(time.Time)) < lossPatience {
+				mayReturn++
+			}
+		}
 	}
 	for _, s := range snapshots {
 		if p.visited[s.ID] {
@@ -214,6 +223,9 @@ func (p *pruner) markLive(ctx context.Context) (packs map[int]bool, err error) {
 				return nil, fmt.Errorf("cannot determine which blocks snapshot %s references; remove it, or run a check to repair it: %w", s.ID, err)
 			}
 		}
+	}
+	if mayReturn > 0 {
+		return nil, fmt.Errorf("%w: %d nodes of hash trees cannot be read; if files are missing, put them back within a day", ErrDamaged, mayReturn)
 	}
 	return packs, nil
 }

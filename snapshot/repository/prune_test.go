@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"vmctl/store/sparse"
 )
@@ -164,6 +165,8 @@ func TestPruneBelowDamage(t *testing.T) {
 	if freed := got(r.Prune(ctx))(t).Freed; freed < 1<<18 {
 		t.Errorf("%d bytes were freed", freed)
 	}
+	must(t, os.Remove(path))
+	r.now = func() time.Time { return time.Now().Add(25 * time.Hour) }
 	got(r.Prune(ctx))(t)
 	checkEqual(t, "the other disk", readDisk(t, r, kept), noise(2, 1<<18))
 

@@ -49,8 +49,8 @@ type Options struct {
 	// have. Prune then refuses to run while files are missing. The option is meant for repositories
 	// that users copy and share, where a copy may be incomplete.
 	MaintainCatalog bool
-	// PrunesBelowDamage lets Prune free what only an unreadable tree node references, once Check has found that node's pack damaged.
-	// It suits a repository that has no copy from which the node could be repaired.
+	// PrunesBelowDamage lets Prune free what only an unreadable tree node references, once Check has found that node's pack damaged,
+	// or after a day. It suits a repository that has no copy from which the node could be repaired.
 	PrunesBelowDamage bool
 	// CatalogLabel, if not nil, returns a text to store in the catalog for a snapshot. The text tells the
 	// user which snapshot was lost if the snapshot's metadata file goes missing.
@@ -73,6 +73,7 @@ type Repository struct {
 	decoder *zstd.Decoder
 	frames  frameCache
 
+	missedSince sync.Map    // by Hash, the time.Time at which a prune first could not read a tree node
 	lacksBlocks atomic.Bool // the last prune or check has missed a block, whose index entry may be gone too
 
 	loading      sync.Mutex // serializes loading the index

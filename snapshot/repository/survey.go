@@ -91,10 +91,10 @@ func (n notice) packs() (ids []packID) {
 // walker visits every block that snapshots reference, including tree nodes, and visits each node
 // once. A damaged node ends the walk, because the blocks below it are unknown.
 type walker struct {
-	r         *Repository
-	visited   map[visitKey]struct{}
-	each      func(h Hash, length, kind int)
-	isGivenUp func(node Hash) bool // if set, the walk continues beside the damaged nodes for which it is true
+	r        *Repository
+	visited  map[visitKey]struct{}
+	each     func(h Hash, length, kind int)
+	onDamage func(node Hash) // if set, the walk continues beside a damaged node
 }
 
 // visitKey identifies a visited hash tree node. The hash alone is not enough, because the same
@@ -121,7 +121,8 @@ func (w *walker) node(ctx context.Context, t *tree, level int, index int64, h Ha
 	}
 	w.each(h, size, kindTree)
 	node, err := w.r.block(ctx, h, size)
-	if errors.Is(err, ErrDamaged) && w.isGivenUp != nil && w.isGivenUp(h) {
+	if errors.Is(err, ErrDamaged) && w.onDamage != nil {
+		w.onDamage(h)
 		err = nil
 	}
 	if err != nil {

@@ -3,12 +3,21 @@
 package sites
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"os"
+	"slices"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
+	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/task"
 	"vmctl/packaging/lab"
+	"vmctl/vm/wait"
 )
 
 // grow makes three hosts a cluster.
@@ -108,6 +117,37 @@ func TestSharedStorage(t *testing.T) {
 	w.run(w.B, "dr", "move", till, "--from", "hq", "--timeout", "1s")
 	w.checkDisk(w.B, till, "/dev/vda", "at-hq")
 	w.checkIncremental("the round trip")
+}
+
+// TestMoveOutlastsASlowDisk cuts the line while a point takes longer to read than a move waits for the line.
+func TestMoveOutlastsASlowDisk(t *testing.T) {
+	w, ctx := newEmptyWorld(t, 3), t.Context()
+	w.must(errors.Join(w.StartCeph(ctx), w.A.PowerOn(ctx), w.hq.PowerOn(ctx)))
+	w.run(w.A, "pool", "add", "san", lab.CephLocation, "--shared", "--default")
+	w.addSite(w.A, w.accept())
+	w.replicateIdle(till)
+	var isDelayed atomic.Bool
+	defer task.Start(ctx, func(ctx context.Context) {
+		for wait.Sleep(ctx, time.Millisecond) {
+			processes, _ := w.A.Processes(ctx)
+			if i := slices.IndexFunc(processes, isDiskReader); i >= 0 {
+				_ = syscall.Kill(processes[i].PID, syscall.SIGSTOP)
+				w.line.set(shape{})
+				wait.Sleep(ctx, 62*time.Second)
+				_ = syscall.Kill(processes[i].PID, syscall.SIGCONT)
+				isDelayed.Store(true)
+				return
+			}
+		}
+	})()
+	if w.run(w.A, "dr", "move", till, "--to", "hq"); !isDelayed.Load() {
+		t.Error("the disk was not slowed")
+	}
+}
+
+func isDiskReader(p lab.Process) bool {
+	program, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", p.PID))
+	return strings.HasSuffix(program, "/qemu-nbd")
 }
 
 // TestHostOfTheRelease checks that no host that would start a guest without asking is part of a site that replicates.

@@ -3,13 +3,16 @@
 package sites
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/node/task"
 	"vmctl/packaging/lab"
 )
 
@@ -177,4 +180,31 @@ func TestFailbackOntoADamagedCopy(t *testing.T) {
 	w.run(w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
 	w.awaitGuest(w.A, till, isStreamed)
 	w.checkDisk(w.A, till, "/dev/vda", "at-hq")
+}
+
+// TestLastCopyOnAnotherHost ends the replication while the only copy of a lost site's guest is on a host that is off, and incomplete.
+func TestLastCopyOnAnotherHost(t *testing.T) {
+	w := newWorld(t)
+	w.createTill("restart")
+	w.enable()
+	w.awaitGuest(w.A, till, lab.ReplicaSynced)
+	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.awaitCopy(w.B, till)
+	w.must(lab.PowerCutAtOnce(t.Context(), w.hq, w.A))
+	packs, _ := filepath.Glob(filepath.Join(w.A.StateDir(), "snapshots", "packs", "*", "*"))
+	w.must(os.Remove(packs[slices.IndexFunc(packs, func(pack string) bool { info, err := os.Stat(pack); return err == nil && info.Size() > 8<<20 })]))
+	w.awaitOutput("no longer replicated", w.B, "dr", "disable", till, "--force")
+	w.must(w.A.PowerOn(t.Context()))
+	w.awaitOutput("superseded-", w.A, "snapshot", "ls", till)
+}
+
+func TestDisableDuringTheOtherSitesMove(t *testing.T) {
+	w := newSmallWorld(t)
+	w.replicateIdle(till, "--start")
+	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	defer task.Start(t.Context(), func(ctx context.Context) {
+		_, _ = w.hq.RunVmctl(ctx, "dr", "move", till, "--to", "leeds", "--timeout", "1h")
+	})()
+	w.awaitGuest(w.hq, till, lab.GuestInState("stopping"))
+	w.refused("being moved", w.A, "dr", "disable", till)
 }

@@ -77,8 +77,9 @@ func (w *world) enable() {
 // sendNow waits for a point that has what the guest has written.
 func (w *world) sendNow(h *lab.Host) api.DRGuest {
 	w.Helper()
+	since := time.Now()
 	w.run(h, "dr", "enable", till)
-	return w.awaitCopy(h, till)
+	return w.awaitCopySince(h, till, since)
 }
 
 func TestPlannedRoundTrip(t *testing.T) {

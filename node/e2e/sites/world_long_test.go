@@ -132,9 +132,13 @@ func (w *world) copyOf(h *lab.Host, name string) (api.DRGuest, error) {
 }
 
 // awaitCopy waits until a host knows of a point that was taken after the call.
-func (w *world) awaitCopy(h *lab.Host, name string) (copied api.DRGuest) {
+func (w *world) awaitCopy(h *lab.Host, name string) api.DRGuest {
 	w.Helper()
-	since := time.Now()
+	return w.awaitCopySince(h, name, time.Now())
+}
+
+func (w *world) awaitCopySince(h *lab.Host, name string, since time.Time) (copied api.DRGuest) {
+	w.Helper()
 	w.await(func() (err error) {
 		if copied, err = w.copyOf(h, name); err == nil && (copied.Time == nil || copied.Time.Before(since)) {
 			err = fmt.Errorf("no new point: %+v", copied)

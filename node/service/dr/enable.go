@@ -26,13 +26,16 @@ func (s *Service) Enable(ctx context.Context, guestName string, o api.DREnableOp
 	if err != nil {
 		return api.DRGuest{}, err
 	}
-	isNew, formerSite := st.enabled == nil, st.claim.Site
+	isNew, formerSite, owesNotice := st.enabled == nil, st.claim.Site, st.owesNotice()
 	settings, err := applyOptions(st.enabled, o)
 	if err == nil {
 		st, err = s.withChosenSite(st, o.Site)
 	}
 	if err == nil && st.progress != nil && st.claim.Site != formerSite {
 		err = api.Errorf(api.Conflict, "it is replicated with site %s", formerSite).WithHint("A guest has one other site. First run `vmctl dr disable %s`.", g.Name())
+	} else if err == nil && owesNotice && st.claim.Site != formerSite {
+		err = api.Errorf(api.Unsafe, "site %s has not yet confirmed that the guest does not run there", formerSite).
+			WithHint("If that site is gone for good, run `vmctl dr site rm %s`.", formerSite)
 	}
 	if err = cmp.Or(err, s.checkAllUpgraded(attempt), s.Peers.CheckSettingsWritable(ctx)); err != nil {
 		return api.DRGuest{}, service.Prefixed(attempt, err)
@@ -144,8 +147,8 @@ func (s *Service) Disable(ctx context.Context, guestName, site string, o api.DRD
 	switch {
 	case st.claim.IsOwn && st.claim.Stage < offsite.Held:
 		err = api.Errorf(api.Conflict, "this site is taking it over")
-	case st.isMoving() || w.state().request.ID != "":
-		err = api.Errorf(api.Conflict, "it is being moved").WithHint("Wait for `vmctl dr move`, or interrupt it.")
+	case st.isLeaving() || w.state().request.ID != "":
+		err = errBeingMoved()
 	case st.source != nil:
 		err = w.forget(ctx, st, o)
 	default:
@@ -163,6 +166,10 @@ func (s *Service) Disable(ctx context.Context, guestName, site string, o api.DRD
 	return nil
 }
 
+func errBeingMoved() error {
+	return api.Errorf(api.Conflict, "it is being moved").WithHint("Wait for `vmctl dr move`, or interrupt it.")
+}
+
 // disableAtHome asks first, because a guest without replication starts without asking.
 func (w *worker) disableAtHome(ctx context.Context, st standing, o api.DRDisableOptions) error {
 	if o.DeletePoints {
@@ -174,10 +181,10 @@ func (w *worker) disableAtHome(ctx context.Context, st standing, o api.DRDisable
 	switch {
 	case err != nil && !o.Force:
 		return api.Errorf(api.Unsafe, "it may have been promoted: %s", api.AsError(err).Message).WithHint("If you know that it has not, add --force.")
-	case st.claim.IsOwn && st.claim.Stage < offsite.Held:
-		return api.Errorf(api.Conflict, "this site is taking it over")
+	case st.claim.IsOwn && st.claim.Stage < offsite.Held || w.state().theirs.IsLeaving && !o.Force:
+		return errBeingMoved()
 	case !st.claim.IsOwn && (o.Force || st.isRemoved()):
-		err := w.keepCopy(ctx, st)
+		err := w.keepCopies(ctx, st, func(offsite.Point) bool { return true })
 		if err == nil && o.Force && st.hasOwnGuest() {
 			err = w.claimOwnDisks(st, 0)
 		}
@@ -204,6 +211,9 @@ func (w *worker) giveNotice(ctx context.Context, st standing) error {
 	if after, err := w.ask(ctx, st); err != nil || !after.claim.Tenure.Is(st.claim.Tenure) { // a site ignores the word of an earlier tenure
 		return err
 	}
+	if st.claim.IsOwn && w.state().theirs.Stage != offsite.Released { // so far, only one of its nodes may know
+		return nil
+	}
 	return w.setOwesNotice(false)
 }
 
@@ -225,6 +235,9 @@ func (w *worker) forget(ctx context.Context, st standing, o api.DRDisableOptions
 	}
 	if !o.DeletePoints {
 		return api.Errorf(api.Unsafe, "that deletes its recovery points").WithHint("Add --delete-points.")
+	}
+	if st.awaitsRemoval() {
+		return api.Errorf(api.Conflict, "this site still has its former disks").WithHint("If it works at site %s, run `vmctl vm rm %s` here.", st.claim.Site, st.name())
 	}
 	w.receiving.Lock()
 	defer w.receiving.Unlock()

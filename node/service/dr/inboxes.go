@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/node/api"
@@ -54,7 +55,7 @@ type inbox struct {
 	hasGarbage bool
 	isFull     bool
 
-	scrubbedForPrune time.Time // only pruneIfDue uses it
+	isDamaged atomic.Bool // the last prune has met damage
 }
 
 func (in *inboxes) pin(point string) (unpin func()) {
@@ -185,7 +186,6 @@ func (s *Service) maintainEach(ctx context.Context, interval time.Duration, do f
 }
 
 // pruneIfDue also removes the records that are damaged, which nothing could restore, and which would stop every prune.
-// A damaged hash tree stops them only until a scrub has confirmed it.
 func (s *Service) pruneIfDue(ctx context.Context, source string, box *inbox) error {
 	if !s.inboxes.beginPrune(box) {
 		return box.store.FinishPrune(ctx)
@@ -196,10 +196,7 @@ func (s *Service) pruneIfDue(ctx context.Context, source string, box *inbox) err
 			s.Journal.Record(events.Alarm, "dr-damaged", "", fmt.Sprintf("the damaged record %s of a recovery point of site %s was removed", key, source))
 		}
 	}
-	if errors.Is(err, repository.ErrDamaged) && time.Since(box.scrubbedForPrune) > urgentScrubInterval {
-		box.scrubbedForPrune = time.Now()
-		err = errors.Join(err, s.scrub(ctx, source, box))
-	}
+	box.isDamaged.Store(errors.Is(err, repository.ErrDamaged))
 	s.inboxes.noteGarbage(source, err != nil, false)
 	return err
 }
@@ -208,7 +205,11 @@ func (s *Service) pruneIfDue(ctx context.Context, source string, box *inbox) err
 func (s *Service) scrubIfDue(ctx context.Context, source string, box *inbox) error {
 	stamp := filepath.Join(box.dir, scrubStamp)
 	info, err := os.Stat(stamp)
-	if err == nil && time.Since(info.ModTime()).Abs() < scrubInterval {
+	interval := scrubInterval
+	if box.isDamaged.Load() {
+		interval = urgentScrubInterval
+	}
+	if err == nil && time.Since(info.ModTime()).Abs() < interval {
 		return nil
 	}
 	if err == nil {

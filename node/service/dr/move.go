@@ -250,7 +250,7 @@ func (w *worker) commitMove(ctx context.Context, g *guest.Guest, op *guest.Opera
 			return warnings, err
 		}
 	}
-	w.outbox.unsent = ""
+	w.outbox.unsent, w.outbox.lastRead = "", reading{}
 	stoppedAt := time.Now()
 	point, err := w.sendPatiently(ctx, request, report)
 	if err != nil {

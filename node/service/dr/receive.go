@@ -17,7 +17,7 @@ import (
 // inboxOf returns where a guest's points arrive: a source's repository, or at the dialing site this node's snapshot store.
 func (s *Service) inboxOf(ctx context.Context, st standing) (offsite.Inbox, error) {
 	store, err := s.OpenStore(ctx, storeName(st.claim.Site))
-	return offsite.Inbox{Store: store, Guest: st.id}, err
+	return offsite.Inbox{Store: store, Guest: st.id, Generation: st.claim.Tenure.Generation}, err
 }
 
 // pointsOf returns the points from which this node could start a guest, oldest first.
@@ -119,7 +119,7 @@ func (s *Service) isInUse(point snapshot.Snapshot) bool {
 	st, err := s.standingOf(point.VM)
 	isAwaited := st.claim.Point == point.ID && st.claim.Stage < offsite.Held &&
 		(st.claim.IsOwn || st.progress == nil || st.progress.Arrived < st.claim.Tenure.Generation)
-	standsForGuest := st.source != nil && st.guest != nil && st.claim.IsFenced() && st.claim.Tenure.HandoverPoint == point.ID // see removeMoved
+	standsForGuest := st.awaitsRemoval() && st.claim.Tenure.HandoverPoint == point.ID // see removeMoved
 	return err != nil || isAwaited || standsForGuest || s.inboxes.isPinned(point.ID) || snapshots.ReaderOf(s.Guests, point.ID) != nil
 }
 

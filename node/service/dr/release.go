@@ -16,7 +16,6 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/service/snapshots"
 	"vmctl/snapshot"
-	"vmctl/snapshot/repository"
 	"vmctl/vm"
 	"vmctl/vm/specs"
 )
@@ -37,11 +36,6 @@ func (w *worker) release(ctx context.Context, st standing) error {
 		}
 		text := fmt.Sprintf("%s is stopped, because another site has taken it over; snapshot %s keeps what it has written here", g.Name(), name)
 		w.Journal.Record(events.Warning, "dr-released", g.Name(), text)
-	}
-	if claim.Tenure.HandoverPoint == "" && st.site != nil {
-		if err := w.keepCopy(ctx, st); err != nil {
-			return err
-		}
 	}
 	if w.readInbox(ctx, st); ctx.Err() != nil {
 		return ctx.Err()
@@ -75,21 +69,26 @@ func (w *worker) keepDisks(ctx context.Context, st standing) (name string, _ err
 	return name, nil
 }
 
-// keepCopy makes a snapshot of the one point that the dialing site has received, because the guest continues from another state.
-func (w *worker) keepCopy(ctx context.Context, st standing) error {
-	w.receiving.Lock()
-	defer w.receiving.Unlock()
-	inbox, err := w.inboxOf(ctx, st)
+// keepCopies makes snapshots of the points that the dialing site has received, and that no later state of the guest includes.
+func (w *worker) keepCopies(ctx context.Context, st standing, isAbandoned func(offsite.Point) bool) error {
+	w.keeping.Lock()
+	defer w.keeping.Unlock()
+	store, err := w.Snapshots.Local.Open(ctx)
 	if err != nil {
 		return err
 	}
-	contents, err := inbox.List(ctx)
-	if err != nil || len(contents.Points) == 0 {
-		return err
+	contents, err := offsite.Inbox{Store: store, Guest: w.id}.List(ctx)
+	for _, point := range contents.Points {
+		if err == nil && isAbandoned(point) {
+			err = w.keepCopy(ctx, st, store, point)
+		}
 	}
-	point := contents.Newest()
+	return err
+}
+
+func (w *worker) keepCopy(ctx context.Context, st standing, store *snapshot.Store, point offsite.Point) error {
 	name := "superseded-" + strings.ToLower(point.ID[:snapshots.MinIDPrefix])
-	if all, err := inbox.Store.ListOfGuest(ctx, w.id); err != nil || slices.ContainsFunc(all, func(s snapshot.Snapshot) bool { return s.Name == name }) {
+	if all, err := store.ListOfGuest(ctx, w.id); err != nil || slices.ContainsFunc(all, func(s snapshot.Snapshot) bool { return s.Name == name }) {
 		return err
 	}
 	local, _, _ := w.localize(st, point, "", offsite.Mapping{})
@@ -100,10 +99,7 @@ func (w *worker) keepCopy(ctx context.Context, st standing) error {
 		ID: rand.Text(), VM: w.id, Name: name, Node: w.Node, Time: point.Taken, Description: "the last copy from site " + st.claim.Site,
 		Spec: spec.WithDefaults(host), Disks: point.Disks, Bytes: point.Bytes, RunState: string(vm.StateStopped),
 	})
-	if _, err := inbox.Store.CopyDisks(ctx, point.Key, inbox.Store, record, "", func(int64) {}); errors.Is(err, repository.ErrDamaged) {
-		w.Journal.Record(events.Alarm, "dr-damaged", st.name(), fmt.Sprintf("the last copy of %s cannot be kept: %s", st.name(), describe(err)))
-		return nil
-	} else if err != nil {
+	if err := store.Duplicate(ctx, point.Key, record); err != nil {
 		return service.Prefixed("keep the last copy of "+st.name(), err)
 	}
 	w.Journal.Record(events.Warning, "dr-released", st.name(), fmt.Sprintf("%s continues from another state; snapshot %s keeps its last copy", st.name(), name))
@@ -132,7 +128,7 @@ func (w *worker) importHandoverPoint(ctx context.Context, st standing) error {
 // removeMoved frees the accepting site of a guest that has gone home. Both sites have all of its data, and a later point
 // shows that the other one could read it.
 func (w *worker) removeMoved(ctx context.Context, st standing) error {
-	if st.progress == nil || st.progress.Arrived != st.claim.Tenure.Generation || st.claim.Tenure.HandoverPoint == "" {
+	if st.progress == nil || st.progress.Arrived != st.claim.Tenure.Generation || st.progress.Point == st.claim.Tenure.HandoverPoint {
 		return nil
 	}
 	_, points, err := w.pointsOf(ctx, st)

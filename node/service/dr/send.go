@@ -114,7 +114,7 @@ func (w *worker) sendPoint(ctx context.Context, st standing, session *offsite.Se
 	switch i := slices.IndexFunc(own, func(p snapshot.Snapshot) bool { return p.ID == wanted && p.ID != out.delivered }); {
 	case i >= 0:
 		point, taken = own[i], own[i].Time
-	case point.ID != out.refused && (snapshots.IsUnchanged(st.guest, point) || move == nil && out.lastRead.stillHolds(st.guest, point)):
+	case point.ID != out.refused && (snapshots.IsUnchanged(st.guest, point) || out.lastRead.stillHolds(st.guest, point)):
 		out.nextAt = taken.Add(st.rpo() / pointsPerRPO)
 	default:
 		revision := *st.guest.State().Record().Revision()
@@ -124,6 +124,7 @@ func (w *worker) sendPoint(ctx context.Context, st standing, session *offsite.Se
 		out.lastRead = reading{point.ID, revision, time.Now().Add(rereadPause * time.Since(taken))}
 		out.nextAt, taken = taken.Add(st.rpo()/pointsPerRPO), point.Time
 		w.removeLocalPoints(ctx, point.ID, theirs.Newest)
+		onProgress(0) // a move's patience with the line begins after the reading
 	}
 	if point.ID != out.unsent {
 		out.sentBytes = 0
@@ -191,6 +192,10 @@ func (w *worker) ownPoints(ctx context.Context) (*snapshot.Store, []snapshot.Sna
 // removeLocalPoints removes the guest's points from this node's snapshot store, except those to keep and those in use.
 func (w *worker) removeLocalPoints(ctx context.Context, keep ...string) {
 	store, err := w.Snapshots.Local.Open(ctx)
+	st, failure := w.standingOf(w.id)
+	if err = cmp.Or(err, failure); err == nil {
+		err = w.keepCopies(ctx, st, st.claim.Abandons)
+	}
 	var list []snapshot.Snapshot
 	if err == nil {
 		list, err = store.ListOfGuest(ctx, w.id)

@@ -253,3 +253,22 @@ func TestFailoverDoesNotEndTheWaiting(t *testing.T) {
 		s.WantRefusal(confirmAfter(nil, []string{s.id}), api.Unsafe, "has not confirmed")
 	})
 }
+
+func TestOwedNoticeRefusesAnotherSite(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		s.claim(2, offsite.Released, true)
+		s.Must(errors.Join(s.dr.workerOf(s.id).setOwesNotice(true), s.dr.enabled.Set(s.id, nil), s.dr.progress.Set(s.id, nil)))
+		s.Must(s.dr.sites.Set("other", &records.DRSite{ID: "shop"}))
+		_, err := s.dr.Enable(t.Context(), "till", api.DREnableOptions{Site: "other"})
+		s.WantRefusal(err, api.Unsafe, "site hq has not yet confirmed")
+	})
+}
+
+func TestFormerDisksRefuseTheDeletionOfPoints(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		s.Must(s.dr.sources.Set("leeds", &records.DRSource{}))
+		tenure := offsite.Tenure{Generation: 3, Holder: "shop", HandoverPoint: "LAST"}
+		s.Must(s.dr.storeClaim(s.id, offsite.Claim{Tenure: tenure, Stage: offsite.Released, Site: "leeds", WasHeld: true}))
+		s.WantRefusal(s.dr.Disable(t.Context(), "till", "", api.DRDisableOptions{DeletePoints: true}), api.Conflict, "vm rm till")
+	})
+}

@@ -51,7 +51,7 @@ func (w *worker) followClaim(ctx context.Context) {
 			if err = w.release(ctx, st); errors.Is(err, errLeaseAwaited) {
 				return false, nil
 			}
-		case st.claim.IsFenced() && st.source != nil && st.guest != nil:
+		case st.awaitsRemoval():
 			err = w.removeMoved(ctx, st)
 		}
 		if w.report(ctx, ofStage, err); err != nil {

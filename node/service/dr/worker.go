@@ -18,6 +18,7 @@ type worker struct {
 
 	sending   chan struct{} // full while a point is taken or sent, and during a move
 	receiving sync.Mutex    // held while the inbox is changed
+	keeping   sync.Mutex    // held while points become snapshots
 	shortage  shortage      // guarded by receiving
 	outbox    outbox        // guarded by sending
 
