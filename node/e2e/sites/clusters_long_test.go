@@ -111,7 +111,7 @@ func TestSharedStorage(t *testing.T) {
 		w.run(w.B, "vm", "start", till)
 	}
 	w.write(w.B, "in-ceph")
-	w.run(w.B, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.moveToHQ()
 	w.checkDisk(w.hq, till, "/dev/vda", "in-ceph")
 	w.write(w.hq, "at-hq")
 	w.run(w.B, "dr", "move", till, "--from", "hq", "--timeout", "1s")

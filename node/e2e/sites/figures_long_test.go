@@ -130,7 +130,8 @@ func TestPromotedPostgreSQL(t *testing.T) {
 		w.must(h.PowerOn(ctx))
 	}
 	w.line.bytes.Store(0)
-	w.awaitGuest(w.hq, lab.GuestName, isStreamed)
+	_, err = w.hq.WaitForGuestState(ctx, 5*patience, isStreamed)
+	w.must(err)
 	t.Logf("the disks had been streamed after %.0f s", time.Since(began).Seconds())
 	w.awaitOutput("diverged-2", w.A, "snapshot", "ls", lab.GuestName)
 	w.run(w.A, "dr", "move", lab.GuestName, "--from", "hq", "--timeout", "1s")

@@ -4,6 +4,7 @@ package sites
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -34,11 +35,17 @@ func (w *world) replicateIdle(name string, flags ...string) (uuid string) {
 	return v.UUID
 }
 
+// moveToHQ returns when the guest could move back.
+func (w *world) moveToHQ() {
+	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.awaitGuest(w.hq, till, isStreamed)
+}
+
 // TestPromotionDuringAFailback loses the shop after it has been handed the guest, and before it has started it.
 func TestPromotionDuringAFailback(t *testing.T) {
 	w := newWorld(t)
 	uuid := w.replicateIdle(till, "--start", "--protection", "restart")
-	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.moveToHQ()
 	w.must(w.Witness.PowerCut(t.Context()))
 	w.refused("keeps trying", w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
 	if out := w.run(w.hq, "dr", "status"); !strings.Contains(out, "taking over") {
@@ -86,7 +93,7 @@ func TestOlderPointDiscardsNoNewerCopy(t *testing.T) {
 	w := newSmallWorld(t)
 	w.createTill("none")
 	w.enable()
-	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.moveToHQ()
 	w.write(w.hq, "only-in-copy")
 	w.awaitCopy(w.A, till)
 	w.run(w.hq, "vm", "rm", till, "--force")
@@ -104,7 +111,7 @@ func TestOlderPointDiscardsNoNewerCopy(t *testing.T) {
 func TestFormerGuestIsChanged(t *testing.T) {
 	w := newSmallWorld(t)
 	w.replicateIdle(till, "--start")
-	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.moveToHQ()
 	plan := filepath.Join(t.TempDir(), "site.yaml")
 	w.must(os.WriteFile(plan, []byte("name: till\nstate: running\n"), 0o600))
 	w.run(w.A, "apply", "-f", plan)
@@ -162,7 +169,7 @@ func TestFailbackOntoADamagedCopy(t *testing.T) {
 	w := newSmallWorld(t)
 	w.createTill("none")
 	w.enable()
-	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.moveToHQ()
 	w.write(w.hq, "at-hq")
 	w.awaitCopy(w.A, till)
 	w.must(w.A.PowerCut(t.Context()))
@@ -188,7 +195,7 @@ func TestLastCopyOnAnotherHost(t *testing.T) {
 	w.createTill("restart")
 	w.enable()
 	w.awaitGuest(w.A, till, lab.ReplicaSynced)
-	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.moveToHQ()
 	w.awaitCopy(w.B, till)
 	w.must(lab.PowerCutAtOnce(t.Context(), w.hq, w.A))
 	packs, _ := filepath.Glob(filepath.Join(w.A.StateDir(), "snapshots", "packs", "*", "*"))
@@ -201,10 +208,18 @@ func TestLastCopyOnAnotherHost(t *testing.T) {
 func TestDisableDuringTheOtherSitesMove(t *testing.T) {
 	w := newSmallWorld(t)
 	w.replicateIdle(till, "--start")
-	w.run(w.A, "dr", "move", till, "--to", "hq", "--timeout", "1s")
+	w.moveToHQ()
 	defer task.Start(t.Context(), func(ctx context.Context) {
 		_, _ = w.hq.RunVmctl(ctx, "dr", "move", till, "--to", "leeds", "--timeout", "1h")
 	})()
-	w.awaitGuest(w.hq, till, lab.GuestInState("stopping"))
+	w.awaitGuest(w.hq, till, func(v api.VM) error {
+		if v.Run {
+			return errors.New("it has not been told to shut down")
+		}
+		return nil
+	})
 	w.refused("being moved", w.A, "dr", "disable", till)
+	if out := w.run(w.hq, "dr", "status"); strings.Contains(out, "streamed") {
+		t.Error("the status has a reason from before the move")
+	}
 }

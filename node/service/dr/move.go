@@ -295,6 +295,7 @@ func (w *worker) sendPatiently(ctx context.Context, request offsite.MoveRequest,
 				}
 			})
 			if !errors.Is(obstacle, offsite.ErrDisconnected) && !errors.Is(obstacle, snapshots.ErrBusy) {
+				w.report(ctx, ofSending, nil) // the command reports a failure
 				return point, obstacle
 			}
 		}
