@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -42,7 +43,7 @@ func (ir *InstantRestorer) serveFromBackup(ctx context.Context, g *guest.Guest, 
 	}
 	served := make(chan error, 1)
 	go func() { served <- nbd.NewServer(exports, g.Log).Serve(ctx, listener) }()
-	err = ir.streamUntilDone(ctx, g)
+	err = ir.streamUntilDone(ctx, g, headStartFor(from.Disks))
 	cancel()
 	return errors.Join(err, <-served)
 }
@@ -77,13 +78,29 @@ const (
 // errInterrupted means that streaming must wait a moment, because the guest starts, stops or is busy.
 var errInterrupted = errors.New("streaming has been interrupted")
 
+// headStartFor returns how long a guest runs before its disks are streamed. A stream job keeps QEMU's main loop busy even in holes,
+// which halves the speed of a boot. Small disks are done before that matters.
+func headStartFor(disks []records.DiskSize) time.Duration {
+	if slices.ContainsFunc(disks, func(d records.DiskSize) bool { return d.Size > 256<<30 }) {
+		return 30 * time.Second
+	}
+	return 0
+}
+
 // streamUntilDone runs block streaming, whether or not the guest runs, and retries until all disks are complete.
-func (ir *InstantRestorer) streamUntilDone(ctx context.Context, g *guest.Guest) error {
+func (ir *InstantRestorer) streamUntilDone(ctx context.Context, g *guest.Guest, headStart time.Duration) error {
 	for {
 		var m *state.Machine
 		err := g.Await(ctx, func(s *state.State) bool { m = s.Machine(); return m != nil || s.Lifecycle() == state.Stopped })
 		if err != nil {
 			return err
+		}
+		if m != nil && headStart > 0 && !m.StartedByPreviousAgent {
+			booting, cancel := context.WithTimeout(ctx, headStart)
+			_ = g.Await(booting, func(s *state.State) bool { return s.Machine() != m })
+			cancel()
+			headStart = 0
+			continue
 		}
 		if m == nil {
 			err = ir.streamOffline(ctx, g)
