@@ -121,6 +121,7 @@ func TestFormerGuestIsChanged(t *testing.T) {
 	if w.decode(&moved, w.A, "dr", "move", "renamed", "--from", "hq", "--timeout", "1s"); !strings.Contains(strings.Join(moved.Warnings, ""), "killed") {
 		t.Errorf("the warnings %q do not say that the guest was killed", moved.Warnings)
 	}
+	w.awaitGuest(w.A, "renamed", isStreamed)
 	w.run(w.A, "vm", "disk", "add", "renamed", "--from", "replaced-3:extra")
 }
 
@@ -128,12 +129,12 @@ func TestNameIsUsedAgain(t *testing.T) {
 	w := newSmallWorld(t)
 	removed := w.replicateIdle(till)
 	w.run(w.A, "vm", "rm", till)
+	w.awaitProblem(w.hq, removed, "has removed the guest")
 	current := w.replicateIdle(till)
 	w.run(w.hq, "dr", "promote", till, "--confirm-site-off")
 	if v := w.awaitGuest(w.hq, till, lab.GuestInState("running")); v.UUID != current {
 		t.Error("the removed guest was promoted")
 	}
-	w.awaitProblem(w.hq, removed, "has removed the guest")
 	w.awaitOutput(current, w.hq, "dr", "status")
 	w.refused("2 replicated guests", w.hq, "dr", "disable", till, "--delete-points")
 }
