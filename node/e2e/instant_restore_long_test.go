@@ -39,7 +39,7 @@ func TestInstantRestoreOverAPowerCut(t *testing.T) {
 // TestInstantRestoreOfAStoppedGuest stops a guest while its disks are streamed. It must start again without waiting for them,
 // and must become protected while it is stopped, also after a crash of the agent.
 func TestInstantRestoreOfAStoppedGuest(t *testing.T) {
-	b, image, _ := backUpLargeGuest(t)
+	b, image, _ := backUpLargeGuest(t, "4G")
 	vmctl := func(args ...string) {
 		t.Helper()
 		_, err := b.A.RunVmctl(t.Context(), append(args, lab.GuestName)...)
@@ -82,9 +82,7 @@ func TestInstantRestoreOfAStoppedGuest(t *testing.T) {
 }
 
 // backUpLargeGuest backs a guest up whose second disk is a copy of image, into the directory target.
-func backUpLargeGuest(t *testing.T) (_ *testbed, image, target string) {
-	// No part of the image is entirely empty, so streaming takes several seconds to reach the data
-	// at its end.
+func backUpLargeGuest(t *testing.T, diskSize string) (_ *testbed, image, target string) {
 	image = filepath.Join(t.TempDir(), "large.raw")
 	file, err := os.Create(image)
 	if err != nil {
@@ -100,7 +98,7 @@ func backUpLargeGuest(t *testing.T) (_ *testbed, image, target string) {
 	if _, err := file.WriteAt(end, 4<<30-int64(len(end))); err != nil || file.Close() != nil {
 		t.Fatal(err)
 	}
-	b := newTestbed(t, "--protection", "resume", "--disk", "image="+image+",format=qcow2")
+	b := newTestbed(t, "--protection", "resume", "--disk", diskSize+",image="+image+",format=qcow2")
 	target = filepath.Join(t.TempDir(), "nas")
 	b.must(os.Mkdir(target, 0o700))
 	_, err = b.A.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
@@ -113,7 +111,7 @@ func backUpLargeGuest(t *testing.T) (_ *testbed, image, target string) {
 // instantRestore runs an instant restore and interrupts it with cut. boots tells whether the
 // interruption reboots the guest.
 func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
-	b, _, target := backUpLargeGuest(t)
+	b, _, target := backUpLargeGuest(t, "257G") // the guest boots before such a disk is streamed
 	_, err := b.A.RunVmctl(t.Context(), "backup", "restore", lab.GuestName, "--instant")
 	if err == nil || !strings.Contains(err.Error(), "the guest still exists") {
 		t.Errorf("instant restore of an existing guest: got %v, want a refusal", err)
