@@ -67,6 +67,14 @@ type Claim struct {
 	Point   string      `msgpack:"point,omitempty"`
 	Mapping Mapping     `msgpack:"mapping,omitempty"`
 	Former  *specs.Spec `msgpack:"former,omitempty"` // the guest's spec in this site's last tenure
+	Kept    Fingerprint `msgpack:"kept,omitempty"`   // the last state of the former guest that a point or a snapshot has
+}
+
+// Fingerprint tells whether a stopped guest's disks have changed.
+type Fingerprint struct {
+	Files   []string `msgpack:"files,omitempty"`    // see snapshot.Record
+	Digest  string   `msgpack:"digest,omitempty"`   // of the content; empty if unknown
+	ReadFor uint64   `msgpack:"read_for,omitempty"` // the generation that was about to replace the disks
 }
 
 // Compare orders the claims of a guest. The highest is in force.
@@ -87,7 +95,9 @@ func (c Claim) Abandons(p Point) bool {
 
 // Next returns the first claim of a later tenure.
 func (c Claim) Next(tenure Tenure, isOwn bool) Claim {
-	return Claim{Tenure: tenure, Site: c.Site, IsOwn: isOwn, WasHeld: c.WasHeld, OwesNotice: c.OwesNotice, Former: c.Former, Point: tenure.HandoverPoint}
+	return Claim{
+		Tenure: tenure, Site: c.Site, IsOwn: isOwn, WasHeld: c.WasHeld, OwesNotice: c.OwesNotice, Former: c.Former, Kept: c.Kept, Point: tenure.HandoverPoint,
+	}
 }
 
 // At returns the claim at a later stage.

@@ -136,6 +136,9 @@ func TestPlannedRoundTrip(t *testing.T) {
 	w.checkIncremental("the failback")
 	w.awaitOutput("[]", w.hq, "--output", "json", "vm", "ls")
 	w.run(w.hq, "status")
+	if out := w.run(w.A, "events") + w.run(w.hq, "events"); strings.Contains(out, "replaced-") {
+		t.Error("former disks that nobody has touched were read")
+	}
 
 	w.refused("only site hq", w.A, "dr", "disable", till, "--delete-points")
 	w.run(w.A, "dr", "disable", till)

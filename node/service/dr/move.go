@@ -250,6 +250,7 @@ func (w *worker) commitMove(ctx context.Context, g *guest.Guest, op *guest.Opera
 			return warnings, err
 		}
 	}
+	awaitChangeTokens(ctx, g)
 	w.outbox.unsent, w.outbox.lastRead = "", reading{}
 	stoppedAt := time.Now()
 	point, err := w.sendPatiently(ctx, request, report)
@@ -323,10 +324,12 @@ func (s *Service) finishMove(ctx context.Context, g *guest.Guest, op operation.R
 	if err := g.MakeFinal(ctx, op); err != nil {
 		return false, err
 	}
+	kept := s.workerOf(g.ID).fingerprint(ctx, s.Node, op.Point)
 	s.claimMu.Lock()
 	st, err := s.standingOf(g.ID)
 	if err == nil && st.claim.Tenure.Generation < op.Generation {
 		tenure := offsite.Tenure{Generation: op.Generation, Holder: op.Holder, HandoverPoint: op.Point, Starts: op.Starts, Name: op.Name}
+		st.claim.Kept = kept
 		if err = s.storeClaim(g.ID, st.claim.Next(tenure, false)); err == nil {
 			s.Journal.Record(events.Info, "dr-moved", g.Name(), fmt.Sprintf("%s was handed over to site %s", g.Name(), op.Source))
 		}

@@ -1,7 +1,6 @@
 package dr
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -34,13 +33,14 @@ func (w *worker) release(ctx context.Context, st standing) error {
 		if err != nil {
 			return err
 		}
+		claim.Kept = w.fingerprint(ctx, w.Node, name)
 		text := fmt.Sprintf("%s is stopped, because another site has taken it over; snapshot %s keeps what it has written here", g.Name(), name)
 		w.Journal.Record(events.Warning, "dr-released", g.Name(), text)
 	}
 	if w.readInbox(ctx, st); ctx.Err() != nil {
 		return ctx.Err()
 	}
-	return w.advance(claim, offsite.Released)
+	return w.amend(claim.Tenure, func(c *offsite.Claim) { c.Stage, c.Former, c.Kept = offsite.Released, claim.Former, claim.Kept })
 }
 
 // formerSpec returns the spec of this site's former guest, which a user can still change, or nil.
@@ -59,9 +59,10 @@ func (w *worker) keepDisks(ctx context.Context, st standing) (name string, _ err
 		return "", errLeaseAwaited
 	}
 	name = fmt.Sprint("diverged-", st.claim.Tenure.Generation)
-	if _, err := w.Snapshots.ShowSnapshot(ctx, w.id, name); err == nil {
+	if w.hasSnapshot(ctx, name) {
 		return name, nil
 	}
+	awaitChangeTokens(ctx, st.guest)
 	options := api.SnapshotOptions{Name: name, NoMemory: true, Description: "the disks when site " + st.claim.Site + " had taken over"}
 	if _, err := w.Snapshots.TakeSnapshot(ctx, w.id, options, func(api.SnapshotProgress) {}); err != nil {
 		return "", service.Prefixed("keep the disks of "+st.guest.Name(), err)
@@ -114,15 +115,11 @@ func (w *worker) importHandoverPoint(ctx context.Context, st standing) error {
 	if err != nil {
 		return err
 	}
-	from, err := w.Snapshots.OpenStoreOf(ctx, st.claim.Node)
+	from, point, err := w.findOnNode(ctx, st.claim.Node, st.claim.Tenure.HandoverPoint)
 	if err != nil {
 		return err
 	}
-	list, err := from.ListOfGuest(ctx, w.id)
-	if i := slices.IndexFunc(list, func(p snapshot.Snapshot) bool { return p.ID == st.claim.Tenure.HandoverPoint }); i >= 0 {
-		return inbox.Import(ctx, from, list[i], func(int64) {})
-	}
-	return cmp.Or(err, fmt.Errorf("node %s lacks it", st.claim.Node))
+	return inbox.Import(ctx, from, point, func(int64) {})
 }
 
 // removeMoved frees the accepting site of a guest that has gone home. Both sites have all of its data, and a later point
@@ -133,6 +130,9 @@ func (w *worker) removeMoved(ctx context.Context, st standing) error {
 	}
 	_, points, err := w.pointsOf(ctx, st)
 	if i := slices.IndexFunc(points, func(p offsite.Point) bool { return p.ID == st.claim.Tenure.HandoverPoint }); i < 0 || i == len(points)-1 {
+		return err
+	}
+	if err := w.keepFormerDisks(ctx, st, st.claim.Tenure.Generation); err != nil {
 		return err
 	}
 	return w.Agent.Remove(ctx, w.id, false)

@@ -15,7 +15,6 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/service/snapshots"
 	"vmctl/snapshot"
-	"vmctl/vm/specs"
 )
 
 const stageRetryDelay = 3 * time.Second
@@ -81,19 +80,27 @@ func (w *worker) decline(id string, reason error) {
 	w.update(func(now *workerState) { now.declined, now.reason = id, api.AsError(reason) })
 }
 
-// advance stores a later stage of a claim, unless another generation has begun meanwhile.
-func (w *worker) advance(claim offsite.Claim, stage offsite.Stage) error {
+// amend stores a change of a tenure's claim, unless another generation has begun meanwhile.
+func (w *worker) amend(tenure offsite.Tenure, change func(*offsite.Claim)) error {
 	w.claimMu.Lock()
 	defer w.claimMu.Unlock()
 	st, err := w.standingOf(w.id)
-	if err == nil && !st.claim.Tenure.Is(claim.Tenure) {
+	if err == nil && !st.claim.Tenure.Is(tenure) {
 		err = fmt.Errorf("generation %d has begun meanwhile", st.claim.Tenure.Generation)
 	}
 	if err != nil {
 		return err
 	}
-	claim.OwesNotice = st.claim.OwesNotice
-	return w.storeClaim(w.id, claim.At(stage))
+	change(&st.claim)
+	return w.storeClaim(w.id, st.claim)
+}
+
+// advance stores a later stage of a claim, and its former spec.
+func (w *worker) advance(claim offsite.Claim, stage offsite.Stage) error {
+	return w.amend(claim.Tenure, func(c *offsite.Claim) {
+		*c = c.At(stage)
+		c.Former = claim.Former
+	})
 }
 
 var errPointAwaited = errors.New("the point of the handover has not arrived")
@@ -158,12 +165,8 @@ func (w *worker) clear(ctx context.Context, st standing, claim offsite.Claim) er
 		return err
 	}
 	if st.guest != nil {
-		// No release has seen a guest that was restored or given a disk afterwards, and a source's history may lack the point of the handover.
-		if st.claim.Former == nil || !slices.EqualFunc(st.claim.Former.Disks, claim.Former.Disks, isSameDisk) ||
-			st.source != nil && st.claim.Tenure.HandoverPoint == "" {
-			if err := w.keepDisksOnOwner(ctx, st); err != nil {
-				return err
-			}
+		if err := w.keepFormerDisks(ctx, st, claim.Tenure.Generation); err != nil {
+			return err
 		}
 		// The claim names the node that continues once the guest has no owner.
 		if err := w.advance(claim, offsite.Known); err != nil {
@@ -179,24 +182,6 @@ func (w *worker) clear(ctx context.Context, st standing, claim offsite.Claim) er
 		err = api.Errorf(api.Unreachable, "another node or the third vote has not yet acknowledged the removal of its former disks")
 	}
 	return err
-}
-
-func isSameDisk(a, b specs.Disk) bool {
-	return a.Name == b.Name && a.Size == b.Size && a.Image == b.Image
-}
-
-// keepDisksOnOwner takes the snapshot of a former guest that any node of this site may own.
-func (w *worker) keepDisksOnOwner(ctx context.Context, st standing) error {
-	name := fmt.Sprint("replaced-", st.claim.Tenure.Generation)
-	if _, err := w.Snapshots.ShowSnapshot(ctx, w.id, name); err == nil {
-		return nil
-	}
-	options := api.SnapshotOptions{Name: name, NoMemory: true, Description: "the disks before a recovery point replaced them"}
-	if _, err := w.Agent.TakeSnapshot(ctx, w.id, options, func(api.SnapshotProgress) error { return nil }); err != nil {
-		return service.Prefixed("keep the former disks", err)
-	}
-	w.Journal.Record(events.Warning, "dr-released", st.name(), fmt.Sprintf("snapshot %s keeps the former disks of %s", name, st.name()))
-	return nil
 }
 
 func (st standing) checkUUIDIsOurs() error {

@@ -20,6 +20,9 @@ func (w *worker) verifyForMoves(ctx context.Context) {
 			return false, nil
 		}
 		err := w.verifyNewest(ctx, st)
+		if err == nil {
+			err = w.keepFormerDisksAhead(ctx)
+		}
 		w.update(func(now *workerState) { // a move that was repeated meanwhile gets this result
 			if err == nil {
 				now.verifiedMove = now.offeredMove
@@ -47,6 +50,16 @@ func (w *worker) verifyNewest(ctx context.Context, st standing) error {
 	text := fmt.Sprintf("the copy of %s on node %s is damaged: %s", st.name(), w.Node, describe(errors.Join(err, failure)))
 	w.Journal.Record(events.Alarm, "dr-damaged", "", text)
 	return api.Errorf(api.Failed, "%s", text).WithHint("The next points repair it. Check that node's drive, and repeat the move.")
+}
+
+// keepFormerDisksAhead does the reading for which a takeover would otherwise keep the guest waiting.
+func (w *worker) keepFormerDisksAhead(ctx context.Context) error {
+	st, err := w.standingOf(w.id)
+	if err != nil || !st.hasOwnGuest() || st.claim.IsOwn {
+		return err
+	}
+	st.claim.Kept.ReadFor = 0 // an earlier move may be long ago
+	return w.keepFormerDisks(ctx, st, offsite.NextGeneration(st.claim.Tenure.Generation, st.self()))
 }
 
 // awaitVerification returns false if the next point is due first, or the other site may have forgotten the move.

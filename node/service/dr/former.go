@@ -1,0 +1,103 @@
+package dr
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/offsite"
+	"vmctl/snapshot"
+	"vmctl/vm/disk"
+	"vmctl/vm/specs"
+	"vmctl/vm/wait"
+)
+
+// keepFormerDisks takes a snapshot of a former guest that a generation is about to replace, unless its disks are as this site has
+// left them. Any node of this site may own that guest.
+func (w *worker) keepFormerDisks(ctx context.Context, st standing, generation uint64) error {
+	if isAsKept(st.guest, st.claim.Kept, generation) {
+		return nil
+	}
+	name := fmt.Sprint("replaced-", generation)
+	for n := 2; w.hasSnapshot(ctx, name); n++ {
+		name = fmt.Sprintf("replaced-%d-%d", generation, n)
+	}
+	awaitChangeTokens(ctx, st.guest)
+	options := api.SnapshotOptions{Name: name, NoMemory: true, Description: "the disks before those of site " + st.claim.Site + " replaced them"}
+	if _, err := w.Agent.TakeSnapshot(ctx, w.id, options, func(api.SnapshotProgress) error { return nil }); err != nil {
+		failure := api.AsError(err)
+		return api.Errorf(failure.Code, "keep the former disks: %s", failure.Message).
+			WithHint("If you do not need them, run `vmctl vm rm %s` on node %s.", st.name(), w.Node)
+	}
+	kept := w.fingerprint(ctx, st.guest.OwnerName(), name)
+	kept.ReadFor = generation
+	if isNeedless := kept.Digest != "" && kept.Digest == st.claim.Kept.Digest; !isNeedless || w.Agent.RemoveSnapshot(ctx, w.id, name) != nil {
+		w.Journal.Record(events.Warning, "dr-released", st.name(), fmt.Sprintf("snapshot %s keeps the former disks of %s", name, st.name()))
+	}
+	return w.amend(st.claim.Tenure, func(c *offsite.Claim) { c.Kept = kept })
+}
+
+func (w *worker) hasSnapshot(ctx context.Context, name string) bool {
+	_, err := w.Snapshots.ShowSnapshot(ctx, w.id, name)
+	return err == nil
+}
+
+// isAsKept counts a disk whose changes only a read reveals as unchanged if it has been read for this generation.
+func isAsKept(g *guest.Guest, kept offsite.Fingerprint, generation uint64) bool {
+	return kept.Digest != "" && slices.EqualFunc(g.Spec().Disks, kept.Files, func(d specs.Disk, token string) bool {
+		if !hasChangeToken(g, d) {
+			return kept.ReadFor == generation
+		}
+		return token != "" && token == g.DiskFileChangeToken(d)
+	})
+}
+
+func hasChangeToken(g *guest.Guest, d specs.Disk) bool {
+	return g.IsOwner() && !d.IsShared() && !disk.IsDevice(g.DiskFile(d).Path)
+}
+
+// awaitChangeTokens waits until the files of a guest that has just stopped are old enough to show the next change. That spares a read of all their data.
+func awaitChangeTokens(ctx context.Context, g *guest.Guest) {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	isTooNew := func(d specs.Disk) bool { return hasChangeToken(g, d) && g.DiskFileChangeToken(d) == "" }
+	for slices.ContainsFunc(g.Spec().Disks, isTooNew) && wait.Sleep(ctx, tick/10) {
+	}
+}
+
+// fingerprint describes a snapshot or a point in a node's store. After an error it is empty, and matches no disks.
+func (w *worker) fingerprint(ctx context.Context, node, nameOrID string) offsite.Fingerprint {
+	store, snap, err := w.findOnNode(ctx, node, nameOrID)
+	var manifest snapshot.Manifest
+	if err == nil {
+		manifest, err = store.ManifestOf(ctx, snap.Key)
+	}
+	if err != nil {
+		w.Log.Info("the former disks will be read before they are removed", "guest", w.id, "reason", err)
+		return offsite.Fingerprint{}
+	}
+	var parts []string
+	for _, part := range manifest.Parts {
+		parts = append(parts, fmt.Sprintf("%q %d %x", part.Name, part.Size, part.Root))
+	}
+	slices.Sort(parts)
+	return offsite.Fingerprint{Files: snap.Files, Digest: fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, parts)))}
+}
+
+func (w *worker) findOnNode(ctx context.Context, node, nameOrID string) (*snapshot.Store, snapshot.Snapshot, error) {
+	store, err := w.Snapshots.OpenStoreOf(ctx, node)
+	if err != nil {
+		return nil, snapshot.Snapshot{}, err
+	}
+	list, err := store.ListOfGuest(ctx, w.id)
+	if i := slices.IndexFunc(list, func(s snapshot.Snapshot) bool { return s.ID == nameOrID || s.Name == nameOrID }); i >= 0 {
+		return store, list[i], nil
+	}
+	return nil, snapshot.Snapshot{}, cmp.Or(err, fmt.Errorf("node %s lacks %s", node, nameOrID))
+}
