@@ -60,6 +60,8 @@ type Claim struct {
 	Node    string `msgpack:"node"` // the node that has stored the claim
 	// OwesNotice is set from the end of the replication until the other site has heard of it, and has said who holds the guest.
 	OwesNotice bool `msgpack:"owes_notice,omitempty"`
+	// IsAnnounced is set before the accepting site tells the other of its promotion.
+	IsAnnounced bool `msgpack:"announced,omitempty"`
 	// Revision orders the claims of the same stage.
 	Revision uint64 `msgpack:"revision,omitempty"`
 
@@ -87,6 +89,11 @@ func (c Claim) IsHeld() bool { return c.IsOwn && c.Stage >= Cleared }
 
 // IsFenced reports whether this site's guest is a former one, which must not run.
 func (c Claim) IsFenced() bool { return c.WasHeld && !c.IsHeld() }
+
+// IsUntold reports whether the accepting site has promoted the guest, and the other site cannot know that. That site thus cannot promote it back.
+func (c Claim) IsUntold() bool {
+	return c.IsOwn && c.Tenure.Holder == Acceptor && c.Tenure.HandoverPoint == "" && !c.IsAnnounced
+}
 
 // Abandons reports whether the tenure has begun from another state than a point of an earlier one, so that only the point may have its writes.
 func (c Claim) Abandons(p Point) bool {

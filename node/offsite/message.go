@@ -27,11 +27,15 @@ type Status struct {
 	// Declined is the ID of the last MoveRequest that has failed, and Reason says why.
 	Declined string       `msgpack:"declined,omitempty"`
 	Reason   *model.Error `msgpack:"reason,omitempty"`
+	// Question is how the accepting site asks before a cold start. The other site repeats it as Answer.
+	Question string `msgpack:"question,omitempty"`
+	Answer   string `msgpack:"answer,omitempty"`
 
 	// Only the dialing site sets these. An RPO of 0 means that it has ended the replication.
-	RPO     time.Duration `msgpack:"rpo,omitempty"`
-	Rate    int64         `msgpack:"rate,omitempty"` // bytes per second
-	Request MoveRequest   `msgpack:"request,omitempty"`
+	RPO                 time.Duration `msgpack:"rpo,omitempty"`
+	Rate                int64         `msgpack:"rate,omitempty"` // bytes per second
+	StartsIfUnreachable bool          `msgpack:"starts_if_unreachable,omitempty"`
+	Request             MoveRequest   `msgpack:"request,omitempty"`
 }
 
 // Activity is how far the holder is with a point that takes long. At most one field is not 0.

@@ -119,29 +119,52 @@ func TestSharedStorage(t *testing.T) {
 	w.checkIncremental("the round trip")
 }
 
-// TestMoveOutlastsASlowDisk cuts the line while a point takes longer to read than a move waits for the line.
-func TestMoveOutlastsASlowDisk(t *testing.T) {
+// newWorldWithSlowRead has a stopped guest in Ceph. Its next read takes a while, and begins with a cut of the line.
+func newWorldWithSlowRead(t *testing.T, delay time.Duration) (_ *world, isDelayed *atomic.Bool) {
 	w, ctx := newEmptyWorld(t, 3), t.Context()
 	w.must(errors.Join(w.StartCeph(ctx), w.A.PowerOn(ctx), w.hq.PowerOn(ctx)))
 	w.run(w.A, "pool", "add", "san", lab.CephLocation, "--shared", "--default")
 	w.addSite(w.A, w.accept())
 	w.replicateIdle(till)
-	var isDelayed atomic.Bool
-	defer task.Start(ctx, func(ctx context.Context) {
+	isDelayed = new(atomic.Bool)
+	t.Cleanup(task.Start(ctx, func(ctx context.Context) {
 		for wait.Sleep(ctx, time.Millisecond) {
 			processes, _ := w.A.Processes(ctx)
 			if i := slices.IndexFunc(processes, isDiskReader); i >= 0 {
 				_ = syscall.Kill(processes[i].PID, syscall.SIGSTOP)
 				w.line.set(shape{})
-				wait.Sleep(ctx, 62*time.Second)
+				wait.Sleep(ctx, delay)
 				_ = syscall.Kill(processes[i].PID, syscall.SIGCONT)
 				isDelayed.Store(true)
 				return
 			}
 		}
-	})()
+	}))
+	return w, isDelayed
+}
+
+// TestMoveOutlastsASlowDisk has a point take longer to read than a move waits for the line.
+func TestMoveOutlastsASlowDisk(t *testing.T) {
+	w, isDelayed := newWorldWithSlowRead(t, 62*time.Second)
 	if w.run(w.A, "dr", "move", till, "--to", "hq"); !isDelayed.Load() {
 		t.Error("the disk was not slowed")
+	}
+}
+
+func TestMoveReadsASlowDiskOnce(t *testing.T) {
+	w, isDelayed := newWorldWithSlowRead(t, 5*time.Second)
+	w.await(func() error {
+		if !isDelayed.Load() {
+			return errors.New("the disk was not slowed")
+		}
+		return nil
+	})
+	w.sendNow(w.A)
+	var before, after []api.DRPoint
+	w.decode(&before, w.hq, "dr", "points", till)
+	w.run(w.A, "dr", "move", till, "--to", "hq")
+	if w.decode(&after, w.hq, "dr", "points", till); len(after) != len(before)+1 {
+		t.Errorf("the move has taken %d points", len(after)-len(before))
 	}
 }
 

@@ -56,7 +56,7 @@ func TestPromotionDuringAFailback(t *testing.T) {
 	w.line.set(shape{isDown: true})
 	w.powerCycleShop(func() { w.run(w.hq, "dr", "promote", till, "--confirm-site-off") })
 	w.awaitOutput(till, w.A, "vm", "ls")
-	w.checkNothingStarts(uuid)
+	w.checkNothingStarts(uuid, w.A, w.B)
 	w.line.set(shape{})
 	w.awaitOutput("diverged-4", w.A, "snapshot", "ls", till)
 	w.run(w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
@@ -275,4 +275,75 @@ func TestHQKeepsItsGuestUntilTheFirstPoint(t *testing.T) {
 	if out := w.run(w.hq, "snapshot", "ls"); !strings.Contains(out, "replaced-3") {
 		t.Error("hq has removed an edited disk")
 	}
+}
+
+func (w *world) powerCycleHQ(between func()) {
+	w.must(w.hq.PowerCut(w.Context()))
+	between()
+	w.must(w.hq.PowerOn(w.Context()))
+}
+
+func TestHQReturnsAfterAPromotion(t *testing.T) {
+	w := newSmallWorld(t)
+	uuid := w.replicateIdle(till, "--start", "--autostart")
+	w.moveToHQ()
+	w.powerCycleHQ(func() {
+		w.line.set(shape{isDown: true})
+		w.run(w.A, "dr", "promote", till, "--confirm-site-off")
+	})
+	w.checkNothingStarts(uuid, w.hq)
+	w.awaitOutput("has not confirmed", w.hq, "status")
+	w.powerCycleHQ(func() { w.line.set(shape{}) })
+	w.checkNothingStarts(uuid, w.hq)
+	w.awaitOutput("diverged-3", w.hq, "snapshot", "ls", till)
+}
+
+func TestHQAsksOnlyAShopThatCouldPromote(t *testing.T) {
+	w := newSmallWorld(t)
+	w.replicateIdle(till)
+	w.must(w.A.PowerCut(t.Context()))
+	w.run(w.hq, "dr", "promote", till, "--confirm-site-off")
+	w.awaitGuest(w.hq, till, isStreamed)
+	coldStart := func(line shape) error {
+		w.run(w.hq, "vm", "kill", till)
+		w.powerCycleHQ(func() { w.line.set(line) })
+		_, err := w.hq.RunVmctl(t.Context(), "vm", "start", till)
+		return err
+	}
+	down := shape{isDown: true}
+	w.must(coldStart(down))
+
+	w.must(w.A.PowerOn(t.Context()))
+	w.line.set(shape{})
+	w.awaitCopy(w.A, till)
+	w.must(coldStart(shape{}))
+	for _, release := range []func(){
+		func() { w.run(w.hq, "vm", "start", till, "--confirm-not-promoted") },
+		func() { w.line.set(shape{}) },
+	} {
+		if err := coldStart(down); err == nil || !strings.Contains(err.Error(), "has not confirmed") {
+			t.Fatalf("hq does not wait for the shop: %v", err)
+		}
+		release()
+		w.awaitGuest(w.hq, till, lab.GuestInState("running"))
+	}
+
+	w.run(w.A, "dr", "enable", till, "--if-unreachable", "start")
+	w.awaitCopy(w.hq, till)
+	w.must(coldStart(down))
+}
+
+// TestNoticeLastsUntilTheRelease hides hq's disk, so that hq cannot keep it in a snapshot.
+func TestNoticeLastsUntilTheRelease(t *testing.T) {
+	w := newSmallWorld(t)
+	w.replicateIdle(till)
+	w.moveToHQ()
+	token := w.run(w.hq, "dr", "accept", "york")
+	w.run(w.A, "dr", "site", "add", "other", "https://"+w.hq.Addr+":7443", "--token", token, "--fingerprint", w.fingerprint)
+	image := w.awaitGuest(w.hq, till, isStreamed).Disks[0].Path
+	w.must(os.Rename(image, image+".hidden"))
+	w.run(w.A, "dr", "disable", till, "--force")
+	w.refused("has not yet confirmed", w.A, "dr", "enable", till, "--to", "other")
+	w.must(os.Rename(image+".hidden", image))
+	w.awaitOutput("diverged-3", w.hq, "snapshot", "ls", till)
 }

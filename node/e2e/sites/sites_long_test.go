@@ -149,11 +149,11 @@ func TestPlannedRoundTrip(t *testing.T) {
 	w.run(w.A, "dr", "site", "rm", "hq")
 }
 
-// checkNothingStarts watches the shop's hosts for longer than a start takes.
-func (w *world) checkNothingStarts(uuid string) {
+// checkNothingStarts watches hosts for longer than a start takes.
+func (w *world) checkNothingStarts(uuid string, hosts ...*lab.Host) {
 	w.Helper()
 	for began := time.Now(); time.Since(began) < 8*time.Second; time.Sleep(100 * time.Millisecond) {
-		if w.A.ActiveQEMUPID(w.Context(), uuid)+w.B.ActiveQEMUPID(w.Context(), uuid) != 0 {
+		if slices.ContainsFunc(hosts, func(h *lab.Host) bool { return h.ActiveQEMUPID(w.Context(), uuid) != 0 }) {
 			w.Fatal("the old site runs the guest")
 		}
 	}
@@ -190,10 +190,10 @@ func TestDisaster(t *testing.T) {
 		w.checkDisk(w.hq, till, "/dev/vda", "copied")
 	})
 	w.awaitOutput("has not confirmed", w.A, "status")
-	w.checkNothingStarts(uuid)
+	w.checkNothingStarts(uuid, w.A, w.B)
 	w.line.bytes.Store(0)
 	w.powerCycleShop(func() { w.line.set(shape{}) })
-	w.checkNothingStarts(uuid)
+	w.checkNothingStarts(uuid, w.A, w.B)
 	w.awaitOutput("diverged-2", w.A, "snapshot", "ls", till)
 	w.refused("would run twice", w.A, "vm", "start", till, "--confirm-not-promoted")
 

@@ -156,6 +156,12 @@ func (s *Service) serveSession(ctx context.Context, source string, purpose api.D
 	if st, err = w.hear(source, session); err != nil {
 		return err
 	}
+	if st.claim.IsUntold() {
+		if err := w.amend(st.claim.Tenure, func(c *offsite.Claim) { c.IsAnnounced = true }); err != nil {
+			return err
+		}
+		s.Peers.SyncAll(ctx)
+	}
 	if purpose != api.DRReplicate || !st.claim.IsOwn && st.claim.Tenure.Holder != theirs.Site {
 		_ = session.SendStatus(w.status(st, w.state()))
 		_, _ = session.AwaitGreeting() // returns when the other site has read it, and hangs up
@@ -284,6 +290,7 @@ func (w *worker) noteStatus(st standing, claim offsite.Claim, theirs offsite.Sta
 			if p.RPO = max(theirs.RPO, api.MinRPO); theirs.RPO == 0 {
 				p.RPO = 0
 			}
+			p.StartsIfUnreachable = theirs.StartsIfUnreachable
 		}
 		if p.IsRemoved = theirs.IsRemoved; theirs.Stage == offsite.Held {
 			p.Arrived = claim.Tenure.Generation
@@ -297,7 +304,7 @@ func (w *worker) status(st standing, now workerState) offsite.Status {
 		Site: st.self(), Tenure: st.claim.Tenure, Stage: st.claim.Stage, Name: st.name(), Newest: now.newest, Incomplete: now.incomplete,
 		Problem: cmp.Or(now.problems[ofStage], now.problems[ofSending]), Request: now.request, Declined: now.declined, Reason: now.reason,
 		IsRemoved: st.claim.IsOwn && st.isRemoved(), IsLeaving: st.isLeaving(),
-		Warning: now.handoverWarning, Activity: now.activity, Verified: now.verifiedMove,
+		Warning: now.handoverWarning, Activity: now.activity, Verified: now.verifiedMove, Question: now.question,
 	}
 	switch {
 	case st.guest != nil && !st.claim.IsFenced():
@@ -307,7 +314,7 @@ func (w *worker) status(st standing, now workerState) offsite.Status {
 		mine.IsRunning = now.problems[ofStage] == ""
 	}
 	if st.enabled != nil {
-		mine.RPO, mine.Rate = st.enabled.RPO, st.enabled.Rate
+		mine.RPO, mine.Rate, mine.StartsIfUnreachable = st.enabled.RPO, st.enabled.Rate, st.enabled.StartsIfUnreachable
 	}
 	return mine
 }
@@ -315,7 +322,7 @@ func (w *worker) status(st standing, now workerState) offsite.Status {
 // converse keeps the other site informed, and answers it, until the session ends or this node is no longer responsible.
 func (w *worker) converse(ctx context.Context, site string, session *offsite.Session) error {
 	st, err := w.hear(site, session)
-	if err != nil {
+	if err != nil || st.claim.IsUntold() {
 		session.Close()
 		return fromSite(site, err)
 	}
@@ -353,10 +360,13 @@ func (w *worker) converse(ctx context.Context, site string, session *offsite.Ses
 	dialed := st.site
 	return w.until(ctx, func(_ standing, now workerState) (bool, error) {
 		st, err := w.hear(site, session)
-		if err = cmp.Or(session.Err(), err); err != nil {
+		if err = cmp.Or(session.Err(), err); err != nil || st.claim.IsUntold() { // only a site that is alive dials again, and is told
 			return true, err
 		}
 		mine := w.status(st, now)
+		if w.Peers.IsTrusted() {
+			mine.Answer = now.theirs.Question // which was heard before st was read
+		}
 		session.SetRate(cmp.Or(mine.Rate, max(session.Theirs().Rate, 0)))
 		if mine != sent || time.Since(sentAt) > offsite.Heartbeat-tick {
 			sent, sentAt, err = mine, time.Now(), session.SendStatus(mine)

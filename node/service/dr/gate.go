@@ -3,8 +3,8 @@ package dr
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"fmt"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -60,16 +60,18 @@ func (c *clearances) pass(id string) {
 	c.update(id, func(c *clearance) { *c = clearance{seenUntil: uptime() + runningMemory} })
 }
 
-// gatedHere returns this node's guests that must ask before a cold start: those that run, and those that have got no answer.
+// gatedHere returns this node's guests that may have to ask before a cold start: those that run, and those that have got no answer.
 func (s *Service) gatedHere() (running, waiting []string) {
-	enabled, _ := s.enabled.All() // without them, the other nodes ask
-	for _, id := range slices.Sorted(maps.Keys(enabled)) {
-		switch g := s.Guests.Get(id); {
-		case g == nil || !g.ShouldRun():
+	for _, g := range s.Guests.ListInvolved() {
+		if !g.ShouldRun() {
+			continue
+		}
+		switch st, _ := s.standingOf(g.ID); { // without it, the other nodes ask
+		case st.rpo() == 0:
 		case g.IsRunning():
-			running = append(running, id)
-		case g.IsOwner() && s.clearances.of(id).refusal != nil:
-			waiting = append(waiting, id)
+			running = append(running, g.ID)
+		case g.IsOwner() && s.clearances.of(g.ID).refusal != nil:
+			waiting = append(waiting, g.ID)
 		}
 	}
 	return running, waiting
@@ -84,7 +86,7 @@ func (s *Service) Advertise(info *cluster.NodeInfo) {
 func (s *Service) observeRunning(all []standing) {
 	running, waiting := s.gatedHere()
 	for _, st := range all {
-		if st.guest == nil || st.enabled == nil {
+		if st.guest == nil || st.rpo() == 0 {
 			continue
 		}
 		isSeen := slices.Contains(running, st.id) || s.isRunningElsewhere(st.id)
@@ -122,7 +124,7 @@ func (s *Service) CheckHeld(id string) error {
 // Confirm implements guest.StartGate.
 func (s *Service) Confirm(ctx context.Context, id string) error {
 	st, err := s.standingOf(id)
-	if err != nil || st.claim.IsFenced() || st.enabled == nil {
+	if err != nil || st.claim.IsFenced() || !st.isGated() {
 		return s.CheckHeld(id)
 	}
 	c, now := s.clearances.of(id), uptime()
@@ -135,11 +137,11 @@ func (s *Service) Confirm(ctx context.Context, id string) error {
 	case c.refusal != nil && now < c.askedAt+askInterval:
 		return c.refusal
 	}
-	_, err = s.workerOf(id).ask(ctx, st)
+	err = s.workerOf(id).askBeforeStart(ctx, st)
 	if fenced := s.CheckHeld(id); fenced != nil || ctx.Err() != nil {
 		return cmp.Or(fenced, ctx.Err())
 	}
-	if err != nil && !st.enabled.StartsIfUnreachable {
+	if err != nil && !st.startsIfUnreachable() {
 		refusal := api.Errorf(api.Unsafe, "start %s: site %s has not confirmed that it does not run there: %s. "+
 			"If you know that it does not, use `vmctl vm start %[1]s --confirm-not-promoted`", st.name(), st.claim.Site, api.AsError(err).Message)
 		defer signal(s.changed)
@@ -153,16 +155,41 @@ func (s *Service) Confirm(ctx context.Context, id string) error {
 	return nil
 }
 
+// askBeforeStart learns the other site's tenure. The accepting site cannot dial, so it asks on the session that replicates.
+func (w *worker) askBeforeStart(ctx context.Context, st standing) error {
+	if st.source == nil {
+		_, err := w.ask(ctx, st)
+		return err
+	}
+	var question string
+	w.update(func(now *workerState) { now.question = cmp.Or(now.question, rand.Text()); question = now.question })
+	defer w.update(func(now *workerState) { now.question = "" })
+	began := time.Now()
+	return w.until(ctx, func(_ standing, now workerState) (bool, error) {
+		isConnected := now.session != nil && now.session.Err() == nil
+		switch waited := time.Since(began); {
+		case isConnected && now.session.Theirs().Answer == question:
+			_, err := w.hear(st.claim.Site, now.session)
+			return true, err
+		case !isConnected && (waited > 2*maxRedialDelay || w.clearances.of(w.id).refusal != nil):
+			return true, api.Errorf(api.Unreachable, "it is not connected")
+		case waited > connectTimeout || now.question != question:
+			return true, api.Errorf(api.Unreachable, "it does not answer")
+		}
+		return false, nil
+	})
+}
+
 // ConfirmNotPromoted implements api.DisasterRecovery.
 func (s *Service) ConfirmNotPromoted(ctx context.Context, guestName string) error {
 	g, err := s.OwnedGuest(guestName)
 	if err != nil {
 		return err
 	}
-	if st, err := s.standingOf(g.ID); err == nil && st.enabled != nil {
+	if st, err := s.standingOf(g.ID); err == nil && st.isGated() {
 		limited, cancel := context.WithTimeout(ctx, connectTimeout/2)
 		defer cancel()
-		_, _ = s.workerOf(g.ID).ask(limited, st) // an answer outranks the user's belief
+		_ = s.workerOf(g.ID).askBeforeStart(limited, st) // an answer outranks the user's belief
 	}
 	if err := s.CheckHeld(g.ID); err != nil {
 		return err

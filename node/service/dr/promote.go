@@ -144,6 +144,9 @@ func (s *Service) checkPromotable(ctx context.Context, c candidate, o api.DRProm
 			WithHint("To begin again from another point, first remove it with `vmctl vm rm %s`.", c.name())
 	case !c.claim.IsOwn && c.claim.Stage != offsite.Released:
 		return api.Errorf(api.Conflict, "%s: this site is still saving its former disks", attempt).WithHint("See `vmctl dr status`.")
+	case c.source == nil && c.enabled == nil:
+		return api.Errorf(api.Unsafe, "%s: its replication has ended, so site %s would never hear of that", attempt, c.claim.Site).
+			WithHint("Run `vmctl dr enable %s` first.", c.name())
 	case !o.ConfirmSiteOff:
 		return api.Errorf(api.Unsafe, "%s: if site %s is only cut off, the guest would run twice. The point is %v old",
 			attempt, c.claim.Site, time.Since(c.point.Taken).Round(time.Second)).

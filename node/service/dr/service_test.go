@@ -233,24 +233,26 @@ func TestDamagedRecordDoesNotStopPrunes(t *testing.T) {
 	})
 }
 
+// confirmAfter tries the gate after the peer has advertised its guests.
+func (s shop) confirmAfter(running, waiting []string) error {
+	info := agenttest.CurrentPeerInfo()
+	info.RunningReplicated, info.WaitingReplicated = running, waiting
+	s.SyncFromPeer(cluster.SyncMessage{Node: info})
+	all, err := s.dr.standings()
+	s.Must(err)
+	s.dr.observeRunning(all)
+	return s.dr.Confirm(s.T.Context(), s.id)
+}
+
 func TestFailoverDoesNotEndTheWaiting(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		s := newShop(n)
 		s.id = n.AddPeerGuest(agenttest.Spec("db", specs.ProtectRestart))
 		s.Must(errors.Join(s.dr.enable(s.id, "db", records.DRGuest{RPO: time.Minute}), s.dr.sites.Set("hq", nil)))
 		s.claim(1, offsite.Held, true)
-		confirmAfter := func(running, waiting []string) error {
-			info := agenttest.CurrentPeerInfo()
-			info.RunningReplicated, info.WaitingReplicated = running, waiting
-			n.SyncFromPeer(cluster.SyncMessage{Node: info})
-			all, err := s.dr.standings()
-			s.Must(err)
-			s.dr.observeRunning(all)
-			return s.dr.Confirm(t.Context(), s.id)
-		}
-		s.Must(confirmAfter([]string{s.id}, nil))
-		s.Must(confirmAfter(nil, nil))
-		s.WantRefusal(confirmAfter(nil, []string{s.id}), api.Unsafe, "has not confirmed")
+		s.Must(s.confirmAfter([]string{s.id}, nil))
+		s.Must(s.confirmAfter(nil, nil))
+		s.WantRefusal(s.confirmAfter(nil, []string{s.id}), api.Unsafe, "has not confirmed")
 	})
 }
 
@@ -270,5 +272,51 @@ func TestFormerDisksRefuseTheDeletionOfPoints(t *testing.T) {
 		tenure := offsite.Tenure{Generation: 3, Holder: "shop", HandoverPoint: "LAST"}
 		s.Must(s.dr.storeClaim(s.id, offsite.Claim{Tenure: tenure, Stage: offsite.Released, Site: "leeds", WasHeld: true}))
 		s.WantRefusal(s.dr.Disable(t.Context(), "till", "", api.DRDisableOptions{DeletePoints: true}), api.Conflict, "vm rm till")
+	})
+}
+
+func TestEndedReplicationRefusesAPromotion(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		s.claim(2, offsite.Released, true)
+		s.Must(s.dr.enabled.Set(s.id, nil))
+		st, err := s.dr.standingOf(s.id)
+		s.Must(err)
+		s.WantRefusal(s.dr.checkPromotable(t.Context(), candidate{standing: st}, api.DRPromoteOptions{}, offsite.Mapping{}), api.Unsafe, "never hear")
+	})
+}
+
+func TestFailoverAtTheAcceptingSiteNeedsNoLine(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		s := newShop(n)
+		s.id = n.AddPeerGuest(agenttest.Spec("db", specs.ProtectRestart))
+		moved := offsite.Claim{Tenure: offsite.Tenure{Generation: 2, Holder: offsite.Acceptor, HandoverPoint: "LAST"}, Site: "leeds", IsOwn: true}
+		s.Must(errors.Join(
+			s.dr.sources.Set("leeds", &records.DRSource{}), s.dr.progress.Set(s.id, &progress{RPO: time.Minute}), s.dr.storeClaim(s.id, moved.At(offsite.Held)),
+		))
+		s.WantRefusal(s.confirmAfter(nil, nil), api.Unsafe, "has not confirmed")
+		s.Must(s.confirmAfter([]string{s.id}, nil))
+		s.Must(s.confirmAfter(nil, nil))
+	})
+}
+
+func TestDamageBringsTheScrubForward(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		dir := filepath.Join(s.StateDir, "points")
+		store, err := snapshot.NewLocalStore(dir).Open(t.Context())
+		box, stamp, last := &inbox{dir: dir, store: store, hasGarbage: true}, filepath.Join(dir, scrubStamp), time.Now().Add(-2*urgentScrubInterval)
+		s.Must(errors.Join(err, os.WriteFile(stamp, nil, 0o600), os.Chtimes(stamp, last, last)))
+		scrubs := func() bool {
+			s.Must(s.dr.scrubIfDue(t.Context(), "leeds", box))
+			info, err := os.Stat(stamp)
+			s.Must(err)
+			return info.ModTime().After(last)
+		}
+		if scrubs() {
+			t.Error("an intact repository is read twice in a week")
+		}
+		s.Must(os.WriteFile(filepath.Join(dir, "snapshots", strings.Repeat("a", 32)), []byte("rot"), 0o600))
+		if err := s.dr.pruneIfDue(t.Context(), "leeds", box); !scrubs() {
+			t.Errorf("no scrub follows a prune that ends with %v", err)
+		}
 	})
 }

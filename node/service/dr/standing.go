@@ -14,7 +14,7 @@ import (
 	"vmctl/node/records"
 )
 
-// progress is what the responsible node tells the others about a guest's copy. Nothing that decides who runs it is in here.
+// progress is what the responsible node tells the others about a guest's copy. Nothing that decides who holds it is in here.
 type progress struct {
 	Name      string           `msgpack:"name"`
 	RPO       time.Duration    `msgpack:"rpo"` // 0 once the dialing site has ended the replication
@@ -25,6 +25,8 @@ type progress struct {
 	Activity  offsite.Activity `msgpack:"activity,omitempty"`
 	IsRemoved bool             `msgpack:"removed,omitempty"` // at the other site
 	Arrived   uint64           `msgpack:"arrived,omitempty"` // the last generation that the other site has taken over
+
+	StartsIfUnreachable bool `msgpack:"starts_if_unreachable,omitempty"` // as the dialing site has told the accepting one
 }
 
 // standing is what is stored about one guest. Its pointers are nil for what does not exist.
@@ -201,6 +203,18 @@ func (st standing) rpo() time.Duration {
 		return st.progress.RPO
 	}
 	return 0
+}
+
+// isGated reports whether a cold start must ask the other site.
+func (st standing) isGated() bool {
+	return st.enabled != nil || st.rpo() > 0 && st.claim.IsHeld() && !st.claim.IsUntold()
+}
+
+func (st standing) startsIfUnreachable() bool {
+	if st.enabled != nil {
+		return st.enabled.StartsIfUnreachable
+	}
+	return st.progress != nil && st.progress.StartsIfUnreachable
 }
 
 // responsibleNode returns the guest's owner while there is something to do with the guest, and otherwise the node with the points.

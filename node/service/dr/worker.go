@@ -45,7 +45,8 @@ type workerState struct {
 	handoverWarning           string
 	activity                  offsite.Activity
 	offeredMove, verifiedMove string // IDs of requests
-	isPointWanted             bool   // ahead of the interval
+	question                  string
+	isPointWanted             bool // ahead of the interval
 }
 
 // The activities that can have a problem, in the order in which they are reported.
