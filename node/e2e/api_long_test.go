@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -98,13 +99,14 @@ func TestOpenAPI(t *testing.T) {
 	for events().(map[string]any)["kind"] != "guest-created" {
 	}
 	do(lab.GuestName, "POST /v1/vms/{vm}/verify", `POST /v1/vms/{vm}/migrate = {"dry_run": true}`, "GET /v1/vms/{vm}", "GET /v1/ha/{vm}")
+	withoutOtherSite := map[string]int{"/v1/dr/session": http.StatusBadRequest, "/v1/dr/guests/{vm}/points": http.StatusNotFound} // see package sites
 	for path, item := range document.Paths.Map() {
 		if path == "/v1/what-if" {
 			path += "?lost=" + b.B.Name
 		}
 		for _, on := range []*lab.Host{b.A, b.B} {
 			if item.Get != nil {
-				callAndDrain(on, "GET "+path, "small", "", http.StatusOK)
+				callAndDrain(on, "GET "+path, "small", "", cmp.Or(withoutOtherSite[path], http.StatusOK))
 			}
 		}
 	}

@@ -5,6 +5,7 @@ package sites
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/api/openapitest"
 	"vmctl/node/task"
 	"vmctl/packaging/lab"
 )
@@ -82,6 +84,17 @@ func (w *world) sendNow(h *lab.Host) api.DRGuest {
 	return w.awaitCopySince(h, till, since)
 }
 
+// checkAgainstOpenAPI validates the output of a command that prints a route's response, at both sites.
+func (w *world) checkAgainstOpenAPI(path string, command ...string) {
+	w.Helper()
+	response := openapitest.Load(w.T, []byte(w.run(w.A, "console", "openapi"))).Paths.Value(path).Get.Responses.Status(http.StatusOK)
+	for _, h := range []*lab.Host{w.A, w.hq} {
+		var value any
+		w.decode(&value, h, command...)
+		w.must(response.Value.Content.Get("application/json").Schema.Value.VisitJSON(value))
+	}
+}
+
 func TestPlannedRoundTrip(t *testing.T) {
 	w := newWorld(t)
 	w.createTill("resume")
@@ -91,6 +104,8 @@ func TestPlannedRoundTrip(t *testing.T) {
 	if out := w.run(w.A, "snapshot", "ls") + w.run(w.A, "events"); strings.Contains(out, "recovery-point") {
 		t.Error("recovery points are in the list of snapshots or in the event log")
 	}
+	w.checkAgainstOpenAPI("/v1/dr", "dr", "status")
+	w.checkAgainstOpenAPI("/v1/dr/guests/{vm}/points", "dr", "points", till)
 
 	w.write(w.A, "tuesday")
 	w.run(w.A, "migrate", till)
