@@ -204,9 +204,10 @@ func (p *pruner) markLive(ctx context.Context) (packs map[int]bool, err error) {
 			p.lacksBlocks = true
 		}
 	})
-	mayReturn := 0
+	mayReturn, unreadable, isWhole := 0, map[Hash]bool{}, len(p.visited) == 0
 	if p.r.options.PrunesBelowDamage {
 		w.onDamage = func(node Hash) {
+			unreadable[node] = true
 			since, _ := p.r.missedSince.LoadOrStore(node, p.r.now())
 			if !p.isOnlyInDamagedPacks(node) && p.r.now().Sub(since.(time.Time)) < lossPatience {
 				mayReturn++
@@ -222,6 +223,11 @@ func (p *pruner) markLive(ctx context.Context) (packs map[int]bool, err error) {
 			if err := w.part(ctx, part); err != nil {
 				return nil, fmt.Errorf("cannot determine which blocks snapshot %s references; remove it, or run a check to repair it: %w", s.ID, err)
 			}
+		}
+	}
+	for node := range p.r.missedSince.Range {
+		if isWhole && !unreadable[node.(Hash)] {
+			p.r.missedSince.Delete(node)
 		}
 	}
 	if mayReturn > 0 {

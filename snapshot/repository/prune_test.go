@@ -176,6 +176,23 @@ func TestPruneBelowDamage(t *testing.T) {
 	}
 }
 
+func TestPruneWaitsForEachAbsence(t *testing.T) {
+	t.Parallel()
+	r, backend := newRepository(t, Options{PrunesBelowDamage: true})
+	stored := storeSnapshot(t, r, nil, noise(1, 1<<18), nil)
+	path, aside := filepath.Join(backend.Path, r.table.locate(stored.Parts[0].Root)[0].pack.file()), filepath.Join(t.TempDir(), "pack")
+	for absence := range 2 {
+		r.now = func() time.Time { return time.Now().Add(time.Duration(2*absence) * lossPatience) }
+		must(t, os.Rename(path, aside))
+		r.DropCache()
+		if _, err := r.Prune(t.Context()); !errors.Is(err, ErrDamaged) {
+			t.Fatalf("a prune during absence %d: %v", absence, err)
+		}
+		must(t, os.Rename(aside, path))
+		got(r.Prune(t.Context()))(t)
+	}
+}
+
 // TestPruneDoesNotHideALostPack checks that the next snapshot reads again what its parent has lost.
 func TestPruneDoesNotHideALostPack(t *testing.T) {
 	t.Parallel()
