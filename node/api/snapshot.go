@@ -88,6 +88,7 @@ type SnapshotOptions struct {
 	NoMemory       bool    `json:"no_memory"`
 	Quiesce        bool    `json:"quiesce"`         // freeze the file systems through the guest agent
 	ExpiresSeconds float64 `json:"expires_seconds"` // time until automatic removal; 0 means never
+	Full           bool    `json:"full,omitempty"`  // read all of the disks, and not only what is known to have changed
 	Backup         bool    `json:"-"`               // not sent by clients; the snapshot is for a backup, and is removed once the backup is done with it
 	Passing        bool    `json:"-"`               // not sent by clients; the snapshot is temporary and is never copied to another node
 }

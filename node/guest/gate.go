@@ -47,14 +47,23 @@ func (g *Guest) passGate(ctx context.Context) error {
 // WaitsForOtherSite reports whether the last attempt to start has lacked only the other site's answer.
 func (g *Guest) WaitsForOtherSite() bool { return g.waitsAtGate.Load() }
 
-// MakeFinal returns nil once no failover can undo the stored state of an operation: the partner has it, or cannot take over.
+// InformOrOutdatePartner returns nil once the partner has this node's records, or cannot take over.
+func (g *Guest) InformOrOutdatePartner(ctx context.Context) error {
+	if partner := g.State().Partner(); partner != "" && g.host.Peers.SyncWith(ctx, partner) == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*settleTimeout)
+	defer cancel()
+	if err := g.OutdatePeerReplica(ctx, g.host.Core); err != nil {
+		return fmt.Errorf("mark the replica of %s as outdated: %w", g.Name(), err)
+	}
+	return nil
+}
+
+// MakeFinal returns nil once no failover can undo the stored state of an operation.
 func (g *Guest) MakeFinal(ctx context.Context, op operation.Record) error {
-	if partner := g.State().Partner(); partner == "" || g.host.Peers.SyncWith(ctx, partner) != nil {
-		ctx, cancel := context.WithTimeout(ctx, 2*settleTimeout)
-		defer cancel()
-		if err := g.OutdatePeerReplica(ctx, g.host.Core); err != nil {
-			return fmt.Errorf("mark the replica of %s as outdated: %w", g.Name(), err)
-		}
+	if err := g.InformOrOutdatePartner(ctx); err != nil {
+		return err
 	}
 	if stored, _ := g.OwnedOperations().Find(op.Is); stored.Committed != op.Committed || !g.hasLease() {
 		return model.Errorf(model.Unreachable, "%s that this node still owns %s", g.nobodyConfirms(), g.Name())

@@ -60,7 +60,7 @@ type Claim struct {
 	Node    string `msgpack:"node"` // the node that has stored the claim
 	// OwesNotice is set from the end of the replication until the other site has heard of it, and has said who holds the guest.
 	OwesNotice bool `msgpack:"owes_notice,omitempty"`
-	// IsAnnounced is set before the accepting site tells the other of its promotion.
+	// IsAnnounced is set once the other site may know that the accepting one, which has promoted the guest, holds it.
 	IsAnnounced bool `msgpack:"announced,omitempty"`
 	// Revision orders the claims of the same stage.
 	Revision uint64 `msgpack:"revision,omitempty"`
@@ -74,9 +74,8 @@ type Claim struct {
 
 // Fingerprint tells whether a stopped guest's disks have changed.
 type Fingerprint struct {
-	Files   []string `msgpack:"files,omitempty"`    // see snapshot.Record
-	Digest  string   `msgpack:"digest,omitempty"`   // of the content; empty if unknown
-	ReadFor uint64   `msgpack:"read_for,omitempty"` // the generation that was about to replace the disks
+	Files  []string `msgpack:"files,omitempty"`  // see snapshot.Record
+	Digest string   `msgpack:"digest,omitempty"` // of the content; empty if unknown
 }
 
 // Compare orders the claims of a guest. The highest is in force.

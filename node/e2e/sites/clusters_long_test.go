@@ -80,7 +80,7 @@ func TestThreeHostsAtEachSite(t *testing.T) {
 	w.awaitOutput("[]", w.hq, "--output", "json", "vm", "ls")
 }
 
-func TestSharedStorage(t *testing.T) {
+func newWorldWithCeph(t *testing.T) *world {
 	w, ctx := newEmptyWorld(t, 3), t.Context()
 	w.must(w.StartCeph(ctx))
 	w.must(w.FormCluster(ctx))
@@ -89,6 +89,11 @@ func TestSharedStorage(t *testing.T) {
 		w.run(h, "pool", "add", "san", lab.CephLocation, "--shared", "--default")
 	}
 	w.addSite(w.A, w.accept())
+	return w
+}
+
+func TestSharedStorage(t *testing.T) {
+	w := newWorldWithCeph(t)
 	w.createTill("restart")
 	w.enable()
 	w.awaitGuest(w.A, till, lab.ReplicaSynced)
@@ -128,17 +133,11 @@ func newWorldWithSlowRead(t *testing.T, delay time.Duration) (_ *world, isDelaye
 	w.replicateIdle(till)
 	isDelayed = new(atomic.Bool)
 	t.Cleanup(task.Start(ctx, func(ctx context.Context) {
-		for wait.Sleep(ctx, time.Millisecond) {
-			processes, _ := w.A.Processes(ctx)
-			if i := slices.IndexFunc(processes, isDiskReader); i >= 0 {
-				_ = syscall.Kill(processes[i].PID, syscall.SIGSTOP)
-				w.line.set(shape{})
-				wait.Sleep(ctx, delay)
-				_ = syscall.Kill(processes[i].PID, syscall.SIGCONT)
-				isDelayed.Store(true)
-				return
-			}
-		}
+		release := w.holdNextRead(ctx)
+		w.line.set(shape{})
+		wait.Sleep(ctx, delay)
+		release()
+		isDelayed.Store(true)
 	}))
 	return w, isDelayed
 }
@@ -166,6 +165,21 @@ func TestMoveReadsASlowDiskOnce(t *testing.T) {
 	if w.decode(&after, w.hq, "dr", "points", till); len(after) != len(before)+1 {
 		t.Errorf("the move has taken %d points", len(after)-len(before))
 	}
+}
+
+// holdNextRead waits until host a reads a stopped guest's disk.
+func (w *world) holdNextRead(ctx context.Context) (release func()) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	for wait.Sleep(ctx, time.Millisecond) {
+		processes, _ := w.A.Processes(ctx)
+		if i := slices.IndexFunc(processes, isDiskReader); i >= 0 {
+			_ = syscall.Kill(processes[i].PID, syscall.SIGSTOP)
+			return func() { _ = syscall.Kill(processes[i].PID, syscall.SIGCONT) }
+		}
+	}
+	w.Error("no disk was read")
+	return func() {}
 }
 
 func isDiskReader(p lab.Process) bool {

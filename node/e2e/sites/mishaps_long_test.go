@@ -7,12 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/task"
@@ -222,115 +220,12 @@ func TestDisableDuringTheOtherSitesMove(t *testing.T) {
 		return nil
 	})
 	w.refused("being moved", w.A, "dr", "disable", till)
+	if out := w.run(w.hq, "events"); strings.Contains(out, "has ended the replication") {
+		t.Error("hq has acted on a command that was refused")
+	}
 	if out := w.run(w.hq, "dr", "status"); strings.Contains(out, "streamed") {
 		t.Error("the status has a reason from before the move")
 	}
-}
-
-// editDisk writes a text into a stopped guest's image, as another program would.
-func (w *world) editDisk(h *lab.Host, text string) {
-	w.Helper()
-	d := w.awaitGuest(h, till, lab.GuestInState("stopped")).Disks[0]
-	pattern := filepath.Join(w.TempDir(), "pattern")
-	w.must(os.WriteFile(pattern, fmt.Appendf(nil, "%-16s", text), 0o600))
-	if out, err := exec.Command("qemu-io", "-f", string(d.Format), "-c", "write -s "+pattern+" 400k 4k", d.Path).CombinedOutput(); err != nil {
-		w.Fatalf("%v: %s", err, out)
-	}
-}
-
-func (w *world) checkSnapshot(name, text string) {
-	w.Helper()
-	w.run(w.A, "vm", "disk", "add", till, "--from", name)
-	w.shell(w.A, till, "until [ -e /dev/vdb ]; do sleep 1; done")
-	w.checkDisk(w.A, till, "/dev/vdb", text)
-}
-
-func TestFormerDisksAreEdited(t *testing.T) {
-	w := newSmallWorld(t)
-	w.createTill("none")
-	w.enable()
-	w.moveToHQ()
-	w.write(w.hq, "at-hq")
-	w.editDisk(w.A, "edited")
-	w.run(w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
-	w.checkDisk(w.A, till, "/dev/vda", "at-hq")
-	w.awaitGuest(w.A, till, isStreamed)
-	w.checkSnapshot("replaced-3", "edited")
-}
-
-// TestHQKeepsItsGuestUntilTheFirstPoint has a disk so large that the shop streams it late, and takes no point meanwhile.
-func TestHQKeepsItsGuestUntilTheFirstPoint(t *testing.T) {
-	w := newSmallWorld(t)
-	w.replicateIdle(till, "--disk", "257G")
-	w.moveToHQ()
-	w.run(w.hq, "vm", "start", till)
-	w.must(os.Chtimes(w.awaitGuest(w.A, till, isStreamed).Disks[0].Path, time.Time{}, time.Now()))
-	w.run(w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
-	if out := w.run(w.A, "snapshot", "ls"); strings.Contains(out, "replaced") {
-		t.Error("a snapshot keeps disks whose content has not changed")
-	}
-	w.awaitProblem(w.hq, till, "streamed")
-	w.editDisk(w.hq, "edited")
-	w.awaitOutput("[]", w.hq, "--output", "json", "vm", "ls")
-	if out := w.run(w.hq, "snapshot", "ls"); !strings.Contains(out, "replaced-3") {
-		t.Error("hq has removed an edited disk")
-	}
-}
-
-func (w *world) powerCycleHQ(between func()) {
-	w.must(w.hq.PowerCut(w.Context()))
-	between()
-	w.must(w.hq.PowerOn(w.Context()))
-}
-
-func TestHQReturnsAfterAPromotion(t *testing.T) {
-	w := newSmallWorld(t)
-	uuid := w.replicateIdle(till, "--start", "--autostart")
-	w.moveToHQ()
-	w.powerCycleHQ(func() {
-		w.line.set(shape{isDown: true})
-		w.run(w.A, "dr", "promote", till, "--confirm-site-off")
-	})
-	w.checkNothingStarts(uuid, w.hq)
-	w.awaitOutput("has not confirmed", w.hq, "status")
-	w.powerCycleHQ(func() { w.line.set(shape{}) })
-	w.checkNothingStarts(uuid, w.hq)
-	w.awaitOutput("diverged-3", w.hq, "snapshot", "ls", till)
-}
-
-func TestHQAsksOnlyAShopThatCouldPromote(t *testing.T) {
-	w := newSmallWorld(t)
-	w.replicateIdle(till)
-	w.must(w.A.PowerCut(t.Context()))
-	w.run(w.hq, "dr", "promote", till, "--confirm-site-off")
-	w.awaitGuest(w.hq, till, isStreamed)
-	coldStart := func(line shape) error {
-		w.run(w.hq, "vm", "kill", till)
-		w.powerCycleHQ(func() { w.line.set(line) })
-		_, err := w.hq.RunVmctl(t.Context(), "vm", "start", till)
-		return err
-	}
-	down := shape{isDown: true}
-	w.must(coldStart(down))
-
-	w.must(w.A.PowerOn(t.Context()))
-	w.line.set(shape{})
-	w.awaitCopy(w.A, till)
-	w.must(coldStart(shape{}))
-	for _, release := range []func(){
-		func() { w.run(w.hq, "vm", "start", till, "--confirm-not-promoted") },
-		func() { w.line.set(shape{}) },
-	} {
-		if err := coldStart(down); err == nil || !strings.Contains(err.Error(), "has not confirmed") {
-			t.Fatalf("hq does not wait for the shop: %v", err)
-		}
-		release()
-		w.awaitGuest(w.hq, till, lab.GuestInState("running"))
-	}
-
-	w.run(w.A, "dr", "enable", till, "--if-unreachable", "start")
-	w.awaitCopy(w.hq, till)
-	w.must(coldStart(down))
 }
 
 // TestNoticeLastsUntilTheRelease hides hq's disk, so that hq cannot keep it in a snapshot.

@@ -156,11 +156,11 @@ func (s *Service) serveSession(ctx context.Context, source string, purpose api.D
 	if st, err = w.hear(source, session); err != nil {
 		return err
 	}
-	if st.claim.IsUntold() {
-		if err := w.amend(st.claim.Tenure, func(c *offsite.Claim) { c.IsAnnounced = true }); err != nil {
+	if st.claim.IsUntold() && (theirs.Tenure.Generation > 0 || purpose == api.DRReplicate) { // a site without a claim has nothing to promote
+		announce := func() error { return w.amend(st.claim.Tenure, func(c *offsite.Claim) { c.IsAnnounced = true }) }
+		if err := st.closeGate(s.lifetime, announce); err != nil {
 			return err
 		}
-		s.Peers.SyncAll(ctx)
 	}
 	if purpose != api.DRReplicate || !st.claim.IsOwn && st.claim.Tenure.Holder != theirs.Site {
 		_ = session.SendStatus(w.status(st, w.state()))

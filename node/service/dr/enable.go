@@ -44,8 +44,11 @@ func (s *Service) Enable(ctx context.Context, guestName string, o api.DREnableOp
 	if isNew || st.isOfFormerID() {
 		err = w.claimAtHome(ctx, st)
 	}
-	if err == nil {
-		err = s.enable(g.ID, g.Name(), settings)
+	store := func() error { return s.enable(g.ID, g.Name(), settings) }
+	if err == nil && (isNew || st.enabled.StartsIfUnreachable && !settings.StartsIfUnreachable) {
+		err = st.closeGate(ctx, store)
+	} else if err == nil {
+		err = store()
 	}
 	if err == nil {
 		st, err = s.standingOf(g.ID)
@@ -175,9 +178,7 @@ func (w *worker) disableAtHome(ctx context.Context, st standing, o api.DRDisable
 	if o.DeletePoints {
 		return api.Errorf(api.Usage, "only site %s can delete the points that it has", st.claim.Site)
 	}
-	without := st
-	without.enabled = nil
-	st, err := w.ask(ctx, without)
+	st, err := w.ask(ctx, st)
 	switch {
 	case err != nil && !o.Force:
 		return api.Errorf(api.Unsafe, "it may have been promoted: %s", api.AsError(err).Message).WithHint("If you know that it has not, add --force.")

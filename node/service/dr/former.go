@@ -18,10 +18,30 @@ import (
 	"vmctl/vm/wait"
 )
 
+// removalPause keeps a removal that always fails from reading the disks all the time.
+const removalPause = time.Minute
+
+// removeFormer removes the guest that the claim in force has replaced.
+func (w *worker) removeFormer(ctx context.Context, st standing) error {
+	defer w.formerReadFor.Store(0) // the attempt that succeeds may be days later
+	partner := w.Peers.PartnerOf(w.id)
+	switch {
+	case partner != "" && !w.Peers.IsReachable(partner) && w.Topology.Current().NeedsPartnerForRemoval(st.guest):
+		return api.Errorf(api.Unreachable, "node %s must answer, so that the guest's former disks can be removed", partner)
+	case w.removal.err != nil && time.Since(w.removal.at) < removalPause && !isAsKept(st.guest, st.claim.Kept, false):
+		return w.removal.err
+	}
+	if err := w.keepFormerDisks(ctx, st, st.claim.Tenure.Generation); err != nil {
+		return err
+	}
+	w.removal.err, w.removal.at = w.Agent.Remove(ctx, w.id, false), time.Now()
+	return w.removal.err
+}
+
 // keepFormerDisks takes a snapshot of a former guest that a generation is about to replace, unless its disks are as this site has
 // left them. Any node of this site may own that guest.
 func (w *worker) keepFormerDisks(ctx context.Context, st standing, generation uint64) error {
-	if isAsKept(st.guest, st.claim.Kept, generation) {
+	if isAsKept(st.guest, st.claim.Kept, w.formerReadFor.Load() == generation) {
 		return nil
 	}
 	name := fmt.Sprint("replaced-", generation)
@@ -29,14 +49,14 @@ func (w *worker) keepFormerDisks(ctx context.Context, st standing, generation ui
 		name = fmt.Sprintf("replaced-%d-%d", generation, n)
 	}
 	awaitChangeTokens(ctx, st.guest)
-	options := api.SnapshotOptions{Name: name, NoMemory: true, Description: "the disks before those of site " + st.claim.Site + " replaced them"}
+	options := api.SnapshotOptions{Name: name, NoMemory: true, Full: true, Description: "the disks before those of site " + st.claim.Site + " replaced them"}
 	if _, err := w.Agent.TakeSnapshot(ctx, w.id, options, func(api.SnapshotProgress) error { return nil }); err != nil {
 		failure := api.AsError(err)
 		return api.Errorf(failure.Code, "keep the former disks: %s", failure.Message).
 			WithHint("If you do not need them, run `vmctl vm rm %s` on node %s.", st.name(), w.Node)
 	}
 	kept := w.fingerprint(ctx, st.guest.OwnerName(), name)
-	kept.ReadFor = generation
+	w.formerReadFor.Store(generation)
 	if isNeedless := kept.Digest != "" && kept.Digest == st.claim.Kept.Digest; !isNeedless || w.Agent.RemoveSnapshot(ctx, w.id, name) != nil {
 		w.Journal.Record(events.Warning, "dr-released", st.name(), fmt.Sprintf("snapshot %s keeps the former disks of %s", name, st.name()))
 	}
@@ -48,11 +68,11 @@ func (w *worker) hasSnapshot(ctx context.Context, name string) bool {
 	return err == nil
 }
 
-// isAsKept counts a disk whose changes only a read reveals as unchanged if it has been read for this generation.
-func isAsKept(g *guest.Guest, kept offsite.Fingerprint, generation uint64) bool {
+// isAsKept counts a disk whose changes only a read reveals as unchanged if it has just been read.
+func isAsKept(g *guest.Guest, kept offsite.Fingerprint, wasRead bool) bool {
 	return kept.Digest != "" && slices.EqualFunc(g.Spec().Disks, kept.Files, func(d specs.Disk, token string) bool {
 		if !hasChangeToken(g, d) {
-			return kept.ReadFor == generation
+			return wasRead
 		}
 		return token != "" && token == g.DiskFileChangeToken(d)
 	})

@@ -111,6 +111,25 @@ func (s *Service) isRunningElsewhere(id string) bool {
 	return slices.ContainsFunc(s.Peers.Reachable(), func(node string) bool { return slices.Contains(s.Peers.Info(node).RunningReplicated, id) })
 }
 
+// informPartner keeps a partner that may not know that the guest must ask from taking over, which it could with shared disks.
+func (st standing) informPartner(ctx context.Context) error {
+	if st.guest == nil || !st.guest.IsOwner() || st.guest.State().Partner() == "" {
+		return nil
+	}
+	return st.guest.InformOrOutdatePartner(ctx)
+}
+
+// closeGate stores something that makes a guest ask. A partner that is off is outdated first, in case this node crashes after the write.
+func (st standing) closeGate(ctx context.Context, store func() error) error {
+	if err := st.informPartner(ctx); err != nil {
+		return err
+	}
+	if err := store(); err != nil {
+		return err
+	}
+	return st.informPartner(ctx)
+}
+
 // CheckHeld implements guest.StartGate.
 func (s *Service) CheckHeld(id string) error {
 	st, err := s.standingOf(id)
@@ -124,12 +143,12 @@ func (s *Service) CheckHeld(id string) error {
 // Confirm implements guest.StartGate.
 func (s *Service) Confirm(ctx context.Context, id string) error {
 	st, err := s.standingOf(id)
-	if err != nil || st.claim.IsFenced() || !st.isGated() {
+	if err != nil || st.claim.IsFenced() || !st.isGated() && !st.claim.IsUntold() {
 		return s.CheckHeld(id)
 	}
 	c, now := s.clearances.of(id), uptime()
 	switch {
-	case now < c.permitUntil:
+	case now < c.permitUntil || st.claim.IsUntold():
 		s.clearances.pass(id)
 		return nil
 	case now < c.seenUntil || s.isRunningElsewhere(id):

@@ -230,7 +230,7 @@ func (w *worker) handOver(ctx context.Context, request offsite.MoveRequest, repo
 	if !isStored || w.Guests.IsAgentStopping() {
 		return warnings, cmp.Or(err, error(api.Errorf(api.Conflict, "this node has lost the guest, whose new owner ends the move")))
 	}
-	if !stored.Committed { // the other site was told all along that the guest runs
+	if !stored.Committed && stored.Starts { // the other site was told all along that the guest runs
 		w.clearances.permit(w.id)
 	}
 	_, failure := w.finishMove(operation.WithJob(w.lifetime, operation.JobOf(ctx)), g, stored)

@@ -132,8 +132,5 @@ func (w *worker) removeMoved(ctx context.Context, st standing) error {
 	if i := slices.IndexFunc(points, func(p offsite.Point) bool { return p.ID == st.claim.Tenure.HandoverPoint }); i < 0 || i == len(points)-1 {
 		return err
 	}
-	if err := w.keepFormerDisks(ctx, st, st.claim.Tenure.Generation); err != nil {
-		return err
-	}
-	return w.Agent.Remove(ctx, w.id, false)
+	return w.removeFormer(ctx, st)
 }

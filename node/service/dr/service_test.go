@@ -285,14 +285,36 @@ func TestEndedReplicationRefusesAPromotion(t *testing.T) {
 	})
 }
 
+// holdForLeeds makes this node the accepting site, to which the guest has moved.
+func (s shop) holdForLeeds(rpo time.Duration) {
+	moved := offsite.Claim{Tenure: offsite.Tenure{Generation: 2, Holder: offsite.Acceptor, HandoverPoint: "LAST"}, Site: "leeds", IsOwn: true}
+	s.Must(errors.Join(s.dr.sources.Set("leeds", &records.DRSource{}), s.dr.progress.Set(s.id, &progress{RPO: rpo}), s.dr.storeClaim(s.id, moved.At(offsite.Held))))
+}
+
+// TestPartnerMissesTheOtherSitesEnabling has a partner that sends heartbeats, but takes no records.
+func TestPartnerMissesTheOtherSitesEnabling(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		s := newShop(n)
+		s.id = n.MustCreate(agenttest.Spec("db", specs.ProtectRestart))
+		g := s.Guests.Get(s.id)
+		s.holdForLeeds(0)
+		s.Must(g.EnableFailoverToReplica(t.Context(), n.Core))
+		defer task.Start(t.Context(), s.dr.workerOf(s.id).followClaim)()
+		if time.Sleep(2 * tick); !g.State().IsReplicaInSyncConfirmed() {
+			t.Fatal("the partner is outdated without a reason")
+		}
+		s.holdForLeeds(time.Minute)
+		if time.Sleep(2 * tick); g.State().IsReplicaInSyncConfirmed() {
+			t.Error("the partner can take over, and would not ask")
+		}
+	})
+}
+
 func TestFailoverAtTheAcceptingSiteNeedsNoLine(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		s := newShop(n)
 		s.id = n.AddPeerGuest(agenttest.Spec("db", specs.ProtectRestart))
-		moved := offsite.Claim{Tenure: offsite.Tenure{Generation: 2, Holder: offsite.Acceptor, HandoverPoint: "LAST"}, Site: "leeds", IsOwn: true}
-		s.Must(errors.Join(
-			s.dr.sources.Set("leeds", &records.DRSource{}), s.dr.progress.Set(s.id, &progress{RPO: time.Minute}), s.dr.storeClaim(s.id, moved.At(offsite.Held)),
-		))
+		s.holdForLeeds(time.Minute)
 		s.WantRefusal(s.confirmAfter(nil, nil), api.Unsafe, "has not confirmed")
 		s.Must(s.confirmAfter([]string{s.id}, nil))
 		s.Must(s.confirmAfter(nil, nil))
@@ -317,6 +339,20 @@ func TestDamageBringsTheScrubForward(t *testing.T) {
 		s.Must(os.WriteFile(filepath.Join(dir, "snapshots", strings.Repeat("a", 32)), []byte("rot"), 0o600))
 		if err := s.dr.pruneIfDue(t.Context(), "leeds", box); !scrubs() {
 			t.Errorf("no scrub follows a prune that ends with %v", err)
+		}
+	})
+}
+
+func TestFailedRemovalVoidsTheRead(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		s.claim(3, offsite.Known, true)
+		st, err := s.dr.standingOf(s.id)
+		s.Must(err)
+		w := s.dr.workerOf(s.id)
+		w.formerReadFor.Store(3)
+		w.removal.err, w.removal.at = errors.New("it is busy"), time.Now()
+		if err := w.removeFormer(t.Context(), st); !errors.Is(err, w.removal.err) || w.formerReadFor.Load() != 0 {
+			t.Errorf("the attempt ends with %v, and the next trusts the read for generation %d", err, w.formerReadFor.Load())
 		}
 	})
 }

@@ -23,8 +23,10 @@ const stageRetryDelay = 3 * time.Second
 func (w *worker) followClaim(ctx context.Context) {
 	var retryAt time.Time
 	var failed offsite.Claim
-	connectedAt := time.Now()
+	connectedAt, wasOpen := time.Now(), false
 	_ = w.until(ctx, func(st standing, now workerState) (bool, error) {
+		isOpen := st.rpo() == 0 || st.startsIfUnreachable()
+		wasOpen = st.source != nil && (wasOpen || isOpen)
 		if now.session != nil {
 			connectedAt = time.Now()
 		} else if st.source != nil && time.Since(connectedAt) > connectTimeout {
@@ -52,6 +54,9 @@ func (w *worker) followClaim(ctx context.Context) {
 			}
 		case st.awaitsRemoval():
 			err = w.removeMoved(ctx, st)
+		case wasOpen && !isOpen: // by a command at the other site
+			err = st.informPartner(ctx)
+			wasOpen = err != nil
 		}
 		if w.report(ctx, ofStage, err); err != nil {
 			retryAt, failed = time.Now().Add(stageRetryDelay), st.claim
@@ -132,7 +137,7 @@ func (w *worker) takeOver(ctx context.Context, st standing) error {
 		}
 	}
 	snap, warnings, _ := w.localize(st, points[i], claim.Tenure.Name, claim.Mapping)
-	if w.isFresh(claim.Tenure) {
+	if claim.Tenure.Starts && w.isFresh(claim.Tenure) {
 		w.clearances.permit(w.id)
 	}
 	more, err := w.restoreInstantly(ctx, store, snap, claim.Site, claim.Tenure.Starts)
@@ -165,14 +170,11 @@ func (w *worker) clear(ctx context.Context, st standing, claim offsite.Claim) er
 		return err
 	}
 	if st.guest != nil {
-		if err := w.keepFormerDisks(ctx, st, claim.Tenure.Generation); err != nil {
-			return err
-		}
 		// The claim names the node that continues once the guest has no owner.
 		if err := w.advance(claim, offsite.Known); err != nil {
 			return err
 		}
-		if err := w.Agent.Remove(ctx, w.id, false); err != nil {
+		if err := w.removeFormer(ctx, st); err != nil {
 			return err
 		}
 		w.Peers.SyncAll(ctx)

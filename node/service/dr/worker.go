@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/node/api"
@@ -25,6 +26,12 @@ type worker struct {
 	reportedRunning time.Time // when the other site last said that it runs the guest; guarded by claimMu
 	heard           time.Time // when it last said anything; guarded by claimMu
 	promoted        uint64    // the generation that a command to this agent has claimed; guarded by claimMu
+
+	formerReadFor atomic.Uint64 // the generation for which the former guest's disks have just been read
+	removal       struct {      // the last attempt to remove that guest; owned by followClaim
+		err error
+		at  time.Time
+	}
 
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced by wake

@@ -222,6 +222,9 @@ func (s *Service) capture(ctx context.Context, g *guest.Guest, store *snapshot.S
 			return store.StoppedDiskChanges(ctx, t.Record, disk, earlier)
 		}
 	}
+	if options.Full {
+		t.CandidateBaseIDs = nil
+	}
 	t.OpenDiskView, t.CheckConsistent, t.Expires = captured.OpenDisk, captured.CheckValid, expiresAt(captured.Time, options.ExpiresAfter())
 	return t, captured, nil
 }
