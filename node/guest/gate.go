@@ -3,9 +3,12 @@ package guest
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"vmctl/node/model"
 	"vmctl/node/operation"
+	"vmctl/node/records"
+	"vmctl/vm/specs"
 )
 
 // StartGate keeps a guest from starting that may run at another site.
@@ -14,6 +17,8 @@ type StartGate interface {
 	CheckHeld(uuid string) error
 	// Confirm precedes every start of a QEMU that runs the guest. It may ask the other site.
 	Confirm(ctx context.Context, uuid string) error
+	// KeptFiles returns, for a guest that has gone to another site, the change tokens of the disks whose content has another copy.
+	KeptFiles(uuid string) (tokens []string, isFormer bool, _ error)
 }
 
 // SetStartGate must precede Run. Without it, every guest may start.
@@ -28,6 +33,31 @@ func (g *Guest) CheckHeld() error {
 		return gate.CheckHeld(g.ID)
 	}
 	return nil
+}
+
+// SpareEditedDisks makes the removal of a guest that has gone to another site leave each disk that a program may have changed since.
+// Nothing reveals a change of a device or of a shared disk.
+func (g *Guest) SpareEditedDisks(discardsEdits bool) error {
+	var spared []string
+	if gate := g.host.guests.gate; gate != nil && !discardsEdits {
+		tokens, isFormer, err := gate.KeptFiles(g.ID)
+		if err != nil {
+			return err
+		}
+		isKept := func(d specs.Disk) bool {
+			token := g.DiskFileChangeToken(d)
+			return token != "" && slices.Contains(tokens, token) && g.WatchForWriters(d)() == nil
+		}
+		for _, d := range g.Spec().Disks {
+			if isFormer && !isKept(d) {
+				spared = append(spared, d.Name)
+			}
+		}
+	}
+	if slices.Equal(spared, g.State().LocalState().Spared) {
+		return nil
+	}
+	return g.UpdateLocalState(func(p *records.LocalState) { p.Spared = spared })
 }
 
 // gateError is a refusal of the StartGate, which raises its own alarm.

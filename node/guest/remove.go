@@ -159,6 +159,9 @@ func (g *Guest) deleteFiles() error {
 // deleteSharedDisks deletes the shared disks if this is the node that has removed the guest.
 func (g *Guest) deleteSharedDisks() (failures error) {
 	for _, d := range g.Spec().SharedDisks() {
+		if g.isSpared(d) {
+			continue
+		}
 		file := g.removalFile(g.DiskFile(d).Path, "shared disk "+d.Name)
 		deleted := g.State().LocalState().DeletesShared
 		if deleted {
@@ -182,10 +185,14 @@ func (g *Guest) removalFile(path, what string) model.RemovalFile {
 	return model.RemovalFile{Node: g.host.Name, Path: path, What: what}
 }
 
-// preserveUserDisks protects the data of path= disks from deletion and returns the preserved files.
+func (g *Guest) isSpared(d specs.Disk) bool {
+	return slices.Contains(g.State().LocalState().Spared, d.Name)
+}
+
+// preserveUserDisks protects the data of path= disks and of spared disks from deletion and returns the preserved files.
 func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	st := g.State()
-	if !slices.ContainsFunc(st.Record().Spec.Disks, func(d specs.Disk) bool { return d.Path != "" }) {
+	if !slices.ContainsFunc(st.Record().Spec.Disks, func(d specs.Disk) bool { return d.Path != "" || g.isSpared(d) }) {
 		return nil, nil
 	}
 	// LocalState.Unused lists leftovers of disk moves, such as a half-written copy. Delete those
@@ -203,7 +210,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	local := st.LocalState()
 	current := st.IsOwner() || local.SwitchedOver == nil && (local.Epoch != 0 || !local.Replica && len(local.Relocated) > 0)
 	for _, d := range st.Record().Spec.Disks {
-		if d.Path == "" {
+		if d.Path == "" && !g.isSpared(d) {
 			continue
 		}
 		file := g.DiskFile(d)
@@ -217,7 +224,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 			}
 			left = append(left, g.removalFile(d.Path, what))
 		}
-		if !current || file.Path == d.Path || g.isKnownMissing(context.Background(), file.Path) {
+		if !current && !g.isSpared(d) || file.Path == d.Path || !d.IsShared() && g.isKnownMissing(context.Background(), file.Path) {
 			continue
 		}
 		path, err := g.MoveDiskFileOutOfGuestDir(d.Name, file)
@@ -225,6 +232,9 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 			return left, err
 		}
 		what := fmt.Sprintf("the current data of disk %s, in format %s; the guest did not use %s any more", d.Name, file.Format, d.Path)
+		if d.Path == "" {
+			what = fmt.Sprintf("disk %s, which a program may have changed after the guest had left this site; delete it if none has", d.Name)
+		}
 		left = append(left, g.removalFile(path, what))
 		if err := g.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
 			return left, err

@@ -96,6 +96,8 @@ type LocalState struct {
 	StoragePause bool `msgpack:"storage_pause,omitempty"`
 	// DeletesShared is set on the node that removes the guest. The other node leaves the shared disks alone.
 	DeletesShared bool `msgpack:"deletes_shared,omitempty"`
+	// Spared names the disks that this node's removal of the guest leaves.
+	Spared []string `msgpack:"spared,omitempty"`
 }
 
 // HasDisks reports whether this node has a replica of the guest's disks, or the disks of an epoch

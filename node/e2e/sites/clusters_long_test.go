@@ -78,18 +78,32 @@ func TestThreeHostsAtEachSite(t *testing.T) {
 	w.checkDisk(w.A, till, "/dev/vda", "promoted")
 	w.checkIncremental("the failbacks")
 	w.awaitOutput("[]", w.hq, "--output", "json", "vm", "ls")
+	for _, h := range w.Nodes() {
+		w.checkNothingIsLeft(h)
+	}
 }
 
 func newWorldWithCeph(t *testing.T) *world {
-	w, ctx := newEmptyWorld(t, 3), t.Context()
-	w.must(w.StartCeph(ctx))
-	w.must(w.FormCluster(ctx))
+	w := newEmptyWorld(t, 3)
+	w.formPairOnCeph()
+	w.addSite(w.A, w.accept())
+	return w
+}
+
+func (w *world) formPairOnCeph() {
+	w.must(w.StartCeph(w.Context()))
+	w.must(w.FormCluster(w.Context()))
 	w.run(w.A, "ha", "timing", "6s")
 	for _, h := range []*lab.Host{w.A, w.B} {
 		w.run(h, "pool", "add", "san", lab.CephLocation, "--shared", "--default")
 	}
-	w.addSite(w.A, w.accept())
-	return w
+}
+
+func (w *world) moveIntoCeph(h *lab.Host) {
+	d := w.awaitGuest(h, till, isStreamed).Disks[0]
+	w.run(h, "vm", "kill", till)
+	w.run(h, "vm", "disk", "move", till, d.Name, "san")
+	w.run(h, "vm", "start", till)
 }
 
 func TestSharedStorage(t *testing.T) {
@@ -116,12 +130,23 @@ func TestSharedStorage(t *testing.T) {
 		w.run(w.B, "vm", "start", till)
 	}
 	w.write(w.B, "in-ceph")
+	former := w.awaitGuest(w.B, till, isStreamed).Disks[0].Path
 	w.moveToHQ()
 	w.checkDisk(w.hq, till, "/dev/vda", "in-ceph")
 	w.write(w.hq, "at-hq")
 	w.run(w.B, "dr", "move", till, "--from", "hq", "--timeout", "1s")
 	w.checkDisk(w.B, till, "/dev/vda", "at-hq")
 	w.checkIncremental("the round trip")
+
+	// Any host may have written to the former volume, so it stays, and the disk returns beside it.
+	if out := w.run(w.B, "events"); !strings.Contains(out, "left "+former) || strings.Contains(out, "replaced-3") {
+		t.Errorf("%s was read, or is not reported as left", former)
+	}
+	w.moveIntoCeph(w.B)
+	w.checkDisk(w.B, till, "/dev/vda", "at-hq")
+	if volumes, err := w.CephCommand(t.Context(), nil, "rbd", "ls", lab.CephPool).Output(); len(strings.Fields(string(volumes))) != 2 {
+		t.Errorf("the pool has the volumes %q: %v", volumes, err)
+	}
 }
 
 // newWorldWithSlowRead has a stopped guest in Ceph. Its next read takes a while, and begins with a cut of the line.

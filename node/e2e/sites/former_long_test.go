@@ -3,7 +3,6 @@
 package sites
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"os"
@@ -47,6 +46,14 @@ func TestFormerDisksAreEdited(t *testing.T) {
 	w.checkDisk(w.A, till, "/dev/vda", "at-hq")
 	w.awaitGuest(w.A, till, isStreamed)
 	w.checkSnapshot("replaced-3", "edited")
+	w.checkNothingIsLeft(w.A)
+}
+
+func (w *world) checkNothingIsLeft(h *lab.Host) {
+	w.Helper()
+	if strings.Contains(w.run(h, "events"), "may have changed") {
+		w.Error("a disk is left although its content has another copy")
+	}
 }
 
 // TestHQKeepsItsGuestUntilTheFirstPoint has a disk so large that the shop streams it late, and takes no point meanwhile.
@@ -66,52 +73,29 @@ func TestHQKeepsItsGuestUntilTheFirstPoint(t *testing.T) {
 	if out := w.run(w.hq, "snapshot", "ls"); !strings.Contains(out, "replaced-3") {
 		t.Error("hq has removed an edited disk")
 	}
+	w.checkNothingIsLeft(w.A)
+	w.checkNothingIsLeft(w.hq)
 }
 
-// replicateOnDevice gives a stopped guest a block device. Its host does not notice edit, as if a rescue system had written.
-func (w *world) replicateOnDevice() (edit func()) {
-	backing := filepath.Join(w.TempDir(), "backing")
-	w.must(os.WriteFile(backing, make([]byte, 1<<20), 0o600))
-	out, err := exec.Command("losetup", "--find", "--show", backing).Output()
-	w.must(err)
-	device := strings.TrimSpace(string(out))
-	w.Cleanup(func() { _ = exec.Command("losetup", "--detach", device).Run() })
-	w.replicateIdle(till, "--disk", "path="+device)
-	return func() {
-		w.must(os.WriteFile(backing, bytes.Repeat([]byte{1}, 1<<20), 0o600))
-		w.must(exec.Command("blockdev", "--flushbufs", device).Run())
-	}
-}
-
-func (w *world) checkEditIsKept() {
-	w.Helper()
-	if out := w.run(w.A, "snapshot", "ls"); !strings.Contains(out, "replaced-3") {
-		w.Error("no snapshot keeps the edit")
-	}
-}
-
-func TestFormerDeviceIsEdited(t *testing.T) {
+// TestFormerDiskIsEditedDuringTheMove has a program that ignores QEMU's locks, and writes throughout a move.
+func TestFormerDiskIsEditedDuringTheMove(t *testing.T) {
 	w := newSmallWorld(t)
-	edit := w.replicateOnDevice()
-	w.run(w.hq, "dr", "promote", till, "--confirm-site-off")
-	w.awaitCopy(w.A, till)
-	edit()
-	w.run(w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
-	w.checkEditIsKept()
-}
-
-// TestRepeatedMoveReadsAgain holds the read of the first move until the second has begun.
-func TestRepeatedMoveReadsAgain(t *testing.T) {
-	w := newSmallWorld(t)
-	w.replicateOnDevice()
+	w.run(w.A, "pool", "add", "fast", "dir:"+t.TempDir(), "--default")
+	w.replicateIdle(till)
 	w.moveToHQ()
-	move := []string{"dr", "move", till, "--from", "hq"}
-	interrupt := task.Start(t.Context(), func(ctx context.Context) { _, _ = w.A.RunVmctl(ctx, move...) })
-	release := w.holdNextRead(t.Context())
-	interrupt()
-	defer task.Start(t.Context(), func(ctx context.Context) { wait.Sleep(ctx, 8*time.Second); release() })()
-	w.run(w.A, move...)
-	if reads := strings.Count(w.run(w.A, "events"), "replaced-3 of till taken"); reads != 2 {
-		t.Errorf("the former disks were read %d times", reads)
+	path := w.awaitGuest(w.A, till, lab.GuestInState("stopped")).Disks[0].Path
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND, 0)
+	w.must(err)
+	defer file.Close()
+	stop := task.Start(t.Context(), func(ctx context.Context) {
+		for wait.Sleep(ctx, 100*time.Millisecond) {
+			_, _ = file.Write(make([]byte, 512)) // the check below fails if nothing is written
+		}
+	})
+	defer stop()
+	w.run(w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
+	present := w.awaitGuest(w.A, till, isStreamed).Disks[0].Path
+	if _, err := os.Stat(path); err != nil || present == path || !strings.Contains(w.run(w.A, "events"), "left "+path) {
+		t.Errorf("the guest has %s, and the edited %s is gone or was not reported: %v", present, path, err)
 	}
 }

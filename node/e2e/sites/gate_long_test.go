@@ -119,3 +119,34 @@ func TestPartnerMissesTheEnabling(t *testing.T) {
 		w.checkNothingStarts(v.UUID, w.B)
 	}
 }
+
+// TestPartnerMissesTheAnnouncement has the pair at hq, whose partner would not know that the shop can promote the guest back.
+func TestPartnerMissesTheAnnouncement(t *testing.T) {
+	w, ctx := newEmptyWorld(t, 3), t.Context()
+	shop := w.hq
+	line, err := newLine(w.Lab, w.A.Addr+":7443")
+	w.must(err)
+	t.Cleanup(line.close)
+	w.hq, w.line = w.A, line
+	w.formPairOnCeph()
+	w.addSite(shop, w.accept("--pool", "local"))
+	v, err := shop.CreateFirmwareGuest(ctx, till)
+	w.must(err)
+	w.run(shop, "dr", "enable", till, "--rpo", "1m")
+	w.awaitCopy(shop, till)
+	w.must(shop.PowerCut(ctx))
+	w.run(w.hq, "dr", "promote", till, "--confirm-site-off")
+	w.moveIntoCeph(w.hq)
+	w.run(w.hq, "vm", "set", till, "--protection", "restart")
+	w.awaitGuest(w.hq, till, lab.ReplicaSynced)
+
+	w.must(errors.Join(w.B.PowerCut(ctx), shop.PowerOn(ctx)))
+	w.awaitOutput("diverged-2", shop, "snapshot", "ls", till)
+	w.awaitCopy(shop, till)
+	w.must(w.hq.PowerCut(ctx))
+	w.run(shop, "dr", "promote", till, "--confirm-site-off")
+	w.must(w.B.PowerOn(ctx))
+	for range 3 { // a takeover waits for the lease
+		w.checkNothingStarts(v.UUID, w.B)
+	}
+}

@@ -75,11 +75,11 @@ func newEmptyWorld(t *testing.T, hosts int) *world {
 	return w
 }
 
-func (w *world) accept() (token string) {
+func (w *world) accept(flags ...string) (token string) {
 	var link api.ConsoleLink
 	w.decode(&link, w.hq, "console", "enable")
 	w.fingerprint = link.Fingerprint
-	return w.run(w.hq, "dr", "accept", "leeds", "--map", "br0=br0")
+	return w.run(w.hq, append([]string{"dr", "accept", "leeds", "--map", "br0=br0"}, flags...)...)
 }
 
 func (w *world) addSite(h *lab.Host, token string, flags ...string) {

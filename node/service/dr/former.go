@@ -23,17 +23,17 @@ const removalPause = time.Minute
 
 // removeFormer removes the guest that the claim in force has replaced.
 func (w *worker) removeFormer(ctx context.Context, st standing) error {
-	defer w.formerReadFor.Store(0) // the attempt that succeeds may be days later
 	partner := w.Peers.PartnerOf(w.id)
 	switch {
 	case partner != "" && !w.Peers.IsReachable(partner) && w.Topology.Current().NeedsPartnerForRemoval(st.guest):
 		return api.Errorf(api.Unreachable, "node %s must answer, so that the guest's former disks can be removed", partner)
-	case w.removal.err != nil && time.Since(w.removal.at) < removalPause && !isAsKept(st.guest, st.claim.Kept, false):
+	case w.removal.err != nil && time.Since(w.removal.at) < removalPause && !isAsKept(st.guest, st.claim.Kept):
 		return w.removal.err
 	}
 	if err := w.keepFormerDisks(ctx, st, st.claim.Tenure.Generation); err != nil {
 		return err
 	}
+	w.Peers.SyncAll(ctx) // the owner leaves the files whose tokens it does not know
 	w.removal.err, w.removal.at = w.Agent.Remove(ctx, w.id, false), time.Now()
 	return w.removal.err
 }
@@ -41,7 +41,7 @@ func (w *worker) removeFormer(ctx context.Context, st standing) error {
 // keepFormerDisks takes a snapshot of a former guest that a generation is about to replace, unless its disks are as this site has
 // left them. Any node of this site may own that guest.
 func (w *worker) keepFormerDisks(ctx context.Context, st standing, generation uint64) error {
-	if isAsKept(st.guest, st.claim.Kept, w.formerReadFor.Load() == generation) {
+	if isAsKept(st.guest, st.claim.Kept) {
 		return nil
 	}
 	name := fmt.Sprint("replaced-", generation)
@@ -53,10 +53,9 @@ func (w *worker) keepFormerDisks(ctx context.Context, st standing, generation ui
 	if _, err := w.Agent.TakeSnapshot(ctx, w.id, options, func(api.SnapshotProgress) error { return nil }); err != nil {
 		failure := api.AsError(err)
 		return api.Errorf(failure.Code, "keep the former disks: %s", failure.Message).
-			WithHint("If you do not need them, run `vmctl vm rm %s` on node %s.", st.name(), w.Node)
+			WithHint("If you do not need them, run `vmctl vm rm %s --force` on node %s.", st.name(), w.Node)
 	}
 	kept := w.fingerprint(ctx, st.guest.OwnerName(), name)
-	w.formerReadFor.Store(generation)
 	if isNeedless := kept.Digest != "" && kept.Digest == st.claim.Kept.Digest; !isNeedless || w.Agent.RemoveSnapshot(ctx, w.id, name) != nil {
 		w.Journal.Record(events.Warning, "dr-released", st.name(), fmt.Sprintf("snapshot %s keeps the former disks of %s", name, st.name()))
 	}
@@ -68,13 +67,16 @@ func (w *worker) hasSnapshot(ctx context.Context, name string) bool {
 	return err == nil
 }
 
-// isAsKept counts a disk whose changes only a read reveals as unchanged if it has just been read.
-func isAsKept(g *guest.Guest, kept offsite.Fingerprint, wasRead bool) bool {
+// KeptFiles implements guest.StartGate.
+func (s *Service) KeptFiles(id string) (tokens []string, isFormer bool, _ error) {
+	st, err := s.standingOf(id)
+	return st.claim.Kept.Files, st.claim.IsFenced(), err
+}
+
+// isAsKept ignores the disks whose changes this node cannot see. The removal leaves those, unless the owner finds them unchanged.
+func isAsKept(g *guest.Guest, kept offsite.Fingerprint) bool {
 	return kept.Digest != "" && slices.EqualFunc(g.Spec().Disks, kept.Files, func(d specs.Disk, token string) bool {
-		if !hasChangeToken(g, d) {
-			return wasRead
-		}
-		return token != "" && token == g.DiskFileChangeToken(d)
+		return !hasChangeToken(g, d) || token != "" && token == g.DiskFileChangeToken(d)
 	})
 }
 

@@ -43,6 +43,9 @@ func (s *Service) localize(st standing, point offsite.Point, name string, extra 
 			snap.Spec.Disks[i].Pool = specs.LocalPool
 			warnings = append(warnings, fmt.Sprintf("disk %s streams into pool %s; afterwards, run `vmctl vm disk move %s %[1]s %[4]s`",
 				d.Name, specs.LocalPool, snap.Spec.Name, pool))
+			if former != nil {
+				warnings = append(warnings, fmt.Sprintf("a former volume of disk %s stays until you delete it; the event files-left names it", d.Name))
+			}
 		}
 	}
 	if len(unmapped) > 0 {

@@ -230,14 +230,20 @@ func (w *worker) handOver(ctx context.Context, request offsite.MoveRequest, repo
 	if !isStored || w.Guests.IsAgentStopping() {
 		return warnings, cmp.Or(err, error(api.Errorf(api.Conflict, "this node has lost the guest, whose new owner ends the move")))
 	}
-	if !stored.Committed && stored.Starts { // the other site was told all along that the guest runs
-		w.clearances.permit(w.id)
-	}
-	_, failure := w.finishMove(operation.WithJob(w.lifetime, operation.JobOf(ctx)), g, stored)
+	failure := w.finishOwnMove(operation.WithJob(w.lifetime, operation.JobOf(ctx)), g, stored)
 	if failure == nil || errors.Is(failure, guest.ErrGaveUp) {
 		op.End()
 	}
 	return warnings, cmp.Or(err, failure)
+}
+
+// finishOwnMove is finishMove for the agent that began the move, and has told the other site all along that the guest runs.
+func (w *worker) finishOwnMove(ctx context.Context, g *guest.Guest, op operation.Record) error {
+	if !op.Committed && op.Starts {
+		w.clearances.permit(w.id)
+	}
+	_, err := w.finishMove(ctx, g, op)
+	return err
 }
 
 // commitMove shuts the guest down, and sends its last point. The write that names this point is the commit point.

@@ -186,7 +186,7 @@ func (w *worker) claimByForce(ctx context.Context, began time.Time, o api.DRProm
 		generation := offsite.NextGeneration(st.claim.Tenure.Generation, st.self())
 		claim = st.claim.Next(offsite.Tenure{Generation: generation, Holder: st.self(), Starts: !point.Spec.Template, Name: o.As}, true)
 		claim.Point, claim.Mapping, w.promoted = point.ID, mapping, generation
-		if w.formerReadFor.Store(0); st.source != nil {
+		if st.source != nil {
 			claim.Kept = offsite.Fingerprint{} // a source's history may lack the point of the handover
 			claim.IsAnnounced = st.claim.IsOwn && !st.claim.IsUntold() || st.isHandedOver()
 		}

@@ -13,10 +13,12 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/cluster"
+	"vmctl/node/guest"
 	"vmctl/node/offsite"
 	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
+	"vmctl/node/service/guests"
 	"vmctl/node/task"
 	"vmctl/snapshot"
 	"vmctl/vm/specs"
@@ -342,17 +344,47 @@ func TestDamageBringsTheScrubForward(t *testing.T) {
 		}
 	})
 }
-
-func TestFailedRemovalVoidsTheRead(t *testing.T) {
+func TestUndoneMoveOfAStoppedGuestPermitsNoStart(t *testing.T) {
 	withShop(t, func(t *testing.T, s shop) {
-		s.claim(3, offsite.Known, true)
-		st, err := s.dr.standingOf(s.id)
-		s.Must(err)
-		w := s.dr.workerOf(s.id)
-		w.formerReadFor.Store(3)
-		w.removal.err, w.removal.at = errors.New("it is busy"), time.Now()
-		if err := w.removeFormer(t.Context(), st); !errors.Is(err, w.removal.err) || w.formerReadFor.Load() != 0 {
-			t.Errorf("the attempt ends with %v, and the next trusts the read for generation %d", err, w.formerReadFor.Load())
-		}
+		s.claim(1, offsite.Held, true)
+		s.Must(s.dr.sites.Set("hq", nil))
+		s.Must(s.dr.workerOf(s.id).finishOwnMove(t.Context(), s.Guests.Get(s.id), operation.Record{Kind: operation.MoveSite}))
+		s.WantRefusal(s.Do("till", api.Start), api.Unsafe, "has not confirmed")
 	})
+}
+
+func TestRemovalOfAFormerGuestLeavesEdits(t *testing.T) {
+	for _, c := range []struct{ isEdited, isForced, isRecovered, isLeft bool }{
+		{},
+		{isEdited: true, isLeft: true},
+		{isEdited: true, isRecovered: true, isLeft: true},
+		{isEdited: true, isForced: true},
+		{isEdited: true, isForced: true, isRecovered: true},
+	} {
+		inAnHour := time.Now().Add(time.Hour)
+		synctest.Test(t, func(t *testing.T) {
+			time.Sleep(time.Until(inAnHour)) // files have real times, and get a token only once those are past
+			s := newShop(agenttest.New(t, "a", "a:7440"))
+			g, d := s.Guests.Get(s.id), specs.Disk{Name: "root", Format: specs.FormatRaw, Size: specs.MiB}
+			s.Must(g.UpdateOwnedRecord(func(r *records.Guest) { r.Spec.Disks = []specs.Disk{d} }))
+			path := g.DiskFile(d).Path
+			s.Must(errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte("kept"), 0o600)))
+			kept := offsite.Fingerprint{Files: []string{g.DiskFileChangeToken(d)}}
+			s.Must(s.dr.storeClaim(s.id, offsite.Claim{Tenure: offsite.Tenure{Generation: 2}, Site: "hq", WasHeld: true, Kept: kept}))
+			if c.isEdited {
+				s.Must(os.WriteFile(path, []byte("edited"), 0o600))
+			}
+			if c.isRecovered {
+				recoverers := guest.Recoverers{OfGuest: map[operation.Kind]guest.Recoverer{}}
+				guests.AddRecoverers(recoverers, s.Editor, s.Remover)
+				_, err := recoverers.OfGuest[operation.Remove].Recover(t.Context(), g, operation.Record{Force: c.isForced})
+				s.Must(err)
+			} else {
+				s.Must(s.Remover.Remove(t.Context(), s.id, c.isForced))
+			}
+			if data, err := os.ReadFile(filepath.Join(s.StateDir, "removed", "till-root.raw")); (err == nil) != c.isLeft {
+				t.Errorf("%+v: the removal has left %q: %v", c, data, err)
+			}
+		})
+	}
 }

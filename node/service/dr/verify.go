@@ -20,8 +20,7 @@ func (w *worker) verifyForMoves(ctx context.Context) {
 			return false, nil
 		}
 		err := w.verifyNewest(ctx, st)
-		for move := ""; err == nil && move != w.state().offeredMove; { // the read must begin after the command
-			move = w.state().offeredMove
+		if err == nil {
 			err = w.keepFormerDisksAhead(ctx)
 		}
 		w.update(func(now *workerState) { // a move that was repeated meanwhile gets this result
@@ -59,7 +58,6 @@ func (w *worker) keepFormerDisksAhead(ctx context.Context) error {
 	if err != nil || !st.hasOwnGuest() || st.claim.IsOwn {
 		return err
 	}
-	w.formerReadFor.Store(0) // an earlier move may be long ago
 	return w.keepFormerDisks(ctx, st, offsite.NextGeneration(st.claim.Tenure.Generation, st.self()))
 }
 

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"vmctl/node/api"
@@ -27,8 +26,7 @@ type worker struct {
 	heard           time.Time // when it last said anything; guarded by claimMu
 	promoted        uint64    // the generation that a command to this agent has claimed; guarded by claimMu
 
-	formerReadFor atomic.Uint64 // the generation for which the former guest's disks have just been read
-	removal       struct {      // the last attempt to remove that guest; owned by followClaim
+	removal struct { // the last attempt to remove the former guest; owned by followClaim
 		err error
 		at  time.Time
 	}

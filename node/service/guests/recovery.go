@@ -87,6 +87,7 @@ func (e *Editor) recoverRename(ctx context.Context, g *guest.Guest, op operation
 }
 
 // recoverRemoval completes a removal. It is stored only once nothing can refuse it, so that write is its commit point.
-func (r *Remover) recoverRemoval(ctx context.Context, g *guest.Guest, _ operation.Record) (isCompleted bool, _ error) {
-	return true, r.Remove(ctx, g.ID, true)
+func (r *Remover) recoverRemoval(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+	_, err := r.remove(ctx, g.ID, true, op.Force)
+	return true, err
 }

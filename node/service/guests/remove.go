@@ -45,7 +45,11 @@ func (r *Remover) Remove(ctx context.Context, guestName string, killIfRunning bo
 }
 
 // RemoveVM is like Remove, but also reports which files were deleted and which were left.
-func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning bool) (report api.GuestRemovalResult, err error) {
+func (r *Remover) RemoveVM(ctx context.Context, guestName string, force bool) (api.GuestRemovalResult, error) {
+	return r.remove(ctx, guestName, force, force)
+}
+
+func (r *Remover) remove(ctx context.Context, guestName string, killIfRunning, discardsEdits bool) (report api.GuestRemovalResult, err error) {
 	if killIfRunning {
 		if err := r.registrar.reclaim(ctx, guestName); err != nil {
 			return report, err
@@ -60,7 +64,7 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 		return report, api.Errorf(api.Unreachable, "remove %s: node %s does not answer, so the replica there cannot be removed", guestName, partner).
 			WithHint("Wait for that node, or give --force. Then the replica is removed when the node is back.")
 	}
-	ctx, op, err := g.Admit(ctx, "remove", operation.Record{Kind: operation.Remove})
+	ctx, op, err := g.Admit(ctx, "remove", operation.Record{Kind: operation.Remove, Force: discardsEdits})
 	if err != nil {
 		return report, err
 	}
@@ -90,6 +94,9 @@ func (r *Remover) RemoveVM(ctx context.Context, guestName string, killIfRunning 
 		if err := op.Store(); err != nil {
 			return report, err
 		}
+	}
+	if err := g.SpareEditedDisks(discardsEdits); err != nil {
+		return report, service.Prefixed("remove "+g.Name(), err)
 	}
 	deleted, left := r.remoteFiles(g)
 	err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.RemoveGuest{ID: id, Guest: guest} })
