@@ -80,7 +80,7 @@ func (a *Manager) Load() error {
 func (a *Manager) loadRemoved(id string, record records.Guest, local records.LocalState) {
 	g := a.NewGuestFromRecord(id, record, records.LocalState{
 		Replica: local.Replica, Epoch: local.Epoch, SwitchedOver: local.SwitchedOver, Relocated: local.Relocated,
-		UserFiles: local.UserFiles, Unused: local.Unused, DeletesShared: local.DeletesShared,
+		UserFiles: local.UserFiles, Unused: local.Unused, DeletesShared: local.DeletesShared, Spared: local.Spared,
 	})
 	if _, err := os.Stat(g.Layout.State); errors.Is(err, fs.ErrNotExist) {
 		return

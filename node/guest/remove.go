@@ -75,6 +75,9 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 	if err != nil {
 		g.host.Journal.Record(events.Warning, "guest-files", g.Name(), "cannot delete all files of a removed guest: "+err.Error())
 	}
+	if errors.Is(err, errNotPreserved) {
+		return // the next agent tries again, and must know what to leave
+	}
 	err = g.host.DB.Update(func(tx *store.Tx) error {
 		return errors.Join(
 			records.LocalStates.DeleteIfExists(tx, g.ID),
@@ -120,6 +123,8 @@ func (g *Guest) reportOrphanedFiles() {
 // left. The result is valid once the channel from CleanupDone is closed.
 func (g *Guest) RemovalReport() model.Removal { return g.removal }
 
+var errNotPreserved = errors.New("the disks that must stay are not set aside, which the agent tries again when it starts")
+
 // deleteFiles deletes the local files of a removed guest. It leaves the disk files that the user
 // supplied (path=). If such a disk's current data is in another file, that file is left too.
 func (g *Guest) deleteFiles() error {
@@ -127,7 +132,7 @@ func (g *Guest) deleteFiles() error {
 	g.removal = model.Removal{Left: left}
 	if err != nil {
 		g.removal.Left = append(left, g.removalFile(g.Layout.State, "all files of the guest: "+events.JoinLines(err.Error())))
-		return err
+		return fmt.Errorf("%w: %w", errNotPreserved, err)
 	}
 	toDelete, unreachable := g.managedFiles()
 	g.removal.Left = append(g.removal.Left, unreachable...)

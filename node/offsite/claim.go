@@ -74,6 +74,7 @@ type Claim struct {
 
 // Fingerprint tells whether a stopped guest's disks have changed.
 type Fingerprint struct {
+	Node   string   `msgpack:"node,omitempty"`   // the one that has the files
 	Files  []string `msgpack:"files,omitempty"`  // see snapshot.Record
 	Digest string   `msgpack:"digest,omitempty"` // of the content; empty if unknown
 }

@@ -134,6 +134,12 @@ func TestSharedStorage(t *testing.T) {
 	w.moveToHQ()
 	w.checkDisk(w.hq, till, "/dev/vda", "in-ceph")
 	w.write(w.hq, "at-hq")
+	listVolumes := func() []string {
+		out, err := w.CephCommand(t.Context(), nil, "rbd", "ls", lab.CephPool).Output()
+		w.must(err)
+		return strings.Fields(string(out))
+	}
+	w.must(w.CephCommand(t.Context(), nil, "rbd", "snap", "create", lab.CephPool+"/"+listVolumes()[0]+"@undeletable").Run())
 	w.run(w.B, "dr", "move", till, "--from", "hq", "--timeout", "1s")
 	w.checkDisk(w.B, till, "/dev/vda", "at-hq")
 	w.checkIncremental("the round trip")
@@ -144,8 +150,8 @@ func TestSharedStorage(t *testing.T) {
 	}
 	w.moveIntoCeph(w.B)
 	w.checkDisk(w.B, till, "/dev/vda", "at-hq")
-	if volumes, err := w.CephCommand(t.Context(), nil, "rbd", "ls", lab.CephPool).Output(); len(strings.Fields(string(volumes))) != 2 {
-		t.Errorf("the pool has the volumes %q: %v", volumes, err)
+	if volumes := listVolumes(); len(volumes) != 2 {
+		t.Errorf("the pool has the volumes %q", volumes)
 	}
 }
 

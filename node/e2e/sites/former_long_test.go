@@ -93,9 +93,9 @@ func TestFormerDiskIsEditedDuringTheMove(t *testing.T) {
 		}
 	})
 	defer stop()
-	w.run(w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
+	out := w.run(w.A, "--output", "json", "dr", "move", till, "--from", "hq", "--timeout", "1s")
 	present := w.awaitGuest(w.A, till, isStreamed).Disks[0].Path
-	if _, err := os.Stat(path); err != nil || present == path || !strings.Contains(w.run(w.A, "events"), "left "+path) {
+	if _, err := os.Stat(path); err != nil || present == path || !strings.Contains(out, "left "+path) {
 		t.Errorf("the guest has %s, and the edited %s is gone or was not reported: %v", present, path, err)
 	}
 }

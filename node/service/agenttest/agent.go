@@ -76,6 +76,7 @@ type Agent struct {
 	MissingPrerequisite error  // the result of every check of a guest's prerequisites
 
 	host          vm.Host
+	guestDeps     guest.NodeDeps
 	uplinks       hostnet.UplinkMonitor // never samples
 	newTiebreaker func(*fence.Device) *membership.Tiebreaker
 }
@@ -143,7 +144,7 @@ func (n *Agent) wireCluster(addr string) {
 
 func (n *Agent) wireGuests(pools *pool.Manager) {
 	n.Planner = guest.NewStartPlanner(n.Node, n.Peers, n.Journal, n.Alarms)
-	n.Guests = guest.NewManager(guest.NodeDeps{
+	n.guestDeps = guest.NodeDeps{
 		Name: n.Node, StateDir: n.StateDir, RuntimeDir: n.StateDir, RAMDir: n.StateDir,
 		Host: n.host, QEMU: vm.NewInstalledQEMU(""), RAMBudget: host.NewCheckpointRAMBudget(0), Pools: pools,
 		Platform: vm.Platform{LaunchGuard: n.QEMU.launch, DialMonitor: n.QEMU.dial, Network: noTaps{}, Log: n.Log},
@@ -151,7 +152,16 @@ func (n *Agent) wireGuests(pools *pool.Manager) {
 		Core: n.Core, Peers: n.Peers, Planner: n.Planner, Agent: servicetest.IdleAgent{},
 		RPOLimit:   func(string, time.Duration) time.Duration { return time.Hour },
 		WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
-	})
+	}
+	n.Guests = guest.NewManager(n.guestDeps)
+}
+
+// ResumeCleanups does what the next agent would do about removed guests. The node must have no other guest.
+func (n *Agent) ResumeCleanups() {
+	next := guest.NewManager(n.guestDeps)
+	n.Must(next.Load())
+	defer task.Start(n.T.Context(), next.Run)()
+	synctest.Wait()
 }
 
 func (n *Agent) wireServices(pools *pool.Manager) {

@@ -23,19 +23,66 @@ const removalPause = time.Minute
 
 // removeFormer removes the guest that the claim in force has replaced.
 func (w *worker) removeFormer(ctx context.Context, st standing) error {
-	partner := w.Peers.PartnerOf(w.id)
-	switch {
-	case partner != "" && !w.Peers.IsReachable(partner) && w.Topology.Current().NeedsPartnerForRemoval(st.guest):
-		return api.Errorf(api.Unreachable, "node %s must answer, so that the guest's former disks can be removed", partner)
-	case w.removal.err != nil && time.Since(w.removal.at) < removalPause && !isAsKept(st.guest, st.claim.Kept):
+	if err := w.checkFormerRemovable(st); err != nil {
+		return err
+	}
+	if w.removal.err != nil && time.Since(w.removal.at) < removalPause && !isAsKept(st.guest, st.claim.Kept) {
 		return w.removal.err
 	}
 	if err := w.keepFormerDisks(ctx, st, st.claim.Tenure.Generation); err != nil {
 		return err
 	}
-	w.Peers.SyncAll(ctx) // the owner leaves the files whose tokens it does not know
-	w.removal.err, w.removal.at = w.Agent.Remove(ctx, w.id, false), time.Now()
-	return w.removal.err
+	w.Peers.SyncAll(ctx)                               // the owner leaves the files whose tokens it does not know
+	if err := w.checkFormerRemovable(st); err != nil { // a snapshot can take hours
+		return err
+	}
+	diverged := w.Diverged.Describe(st.guest)
+	if w.removal.err, w.removal.at = w.Agent.Remove(ctx, w.id, false), time.Now(); w.removal.err != nil {
+		return w.removal.err
+	}
+	for _, d := range diverged {
+		text := fmt.Sprintf("removed the diverged disks of %s, epoch %d, on node %s: the guest is a former one, and the replica was complete", st.name(), d.Epoch, d.Node)
+		w.Journal.Record(events.Warning, "kept-removed", st.name(), text)
+	}
+	return nil
+}
+
+// checkFormerRemovable fails if a node has, or may have, diverged disks with the only copy of some writes. They would go with the guest.
+func (s *Service) checkFormerRemovable(st standing) error {
+	if st.guest == nil {
+		return nil
+	}
+	for _, node := range s.Peers.Names() {
+		if !s.Peers.IsReachable(node) {
+			return api.Errorf(api.Unreachable, "node %s must answer, so that the guest's former disks can be removed", node)
+		}
+	}
+	list, err := st.guest.Secondary.Diverged.LastKnown()
+	for _, theirs := range s.Diverged.OnOtherNodes(st.guest) {
+		list = append(list, theirs...)
+	}
+	for _, d := range list {
+		if !d.ReplicaComplete || d.OwnerAltered || d.IsOfReplica() {
+			return api.Errorf(api.Unsafe, "the former guest has diverged disks of epoch %d, which may be the only copy of some writes", d.Epoch).
+				WithHint("Export them if you need them, and run `vmctl vm diverged %s --rm %d` on node %s.", st.name(), d.Epoch, s.Node)
+		}
+	}
+	return err
+}
+
+// describeLeft lists what this node has left of a former guest.
+func describeLeft(g *guest.Guest) (warnings []string) {
+	if g == nil {
+		return nil
+	}
+	select {
+	case <-g.CleanupDone():
+		for _, file := range g.RemovalReport().Left {
+			warnings = append(warnings, "the former guest has left "+file.String())
+		}
+	default: // another node has removed it, and has recorded an event
+	}
+	return warnings
 }
 
 // keepFormerDisks takes a snapshot of a former guest that a generation is about to replace, unless its disks are as this site has
@@ -75,7 +122,7 @@ func (s *Service) KeptFiles(id string) (tokens []string, isFormer bool, _ error)
 
 // isAsKept ignores the disks whose changes this node cannot see. The removal leaves those, unless the owner finds them unchanged.
 func isAsKept(g *guest.Guest, kept offsite.Fingerprint) bool {
-	return kept.Digest != "" && slices.EqualFunc(g.Spec().Disks, kept.Files, func(d specs.Disk, token string) bool {
+	return kept.Digest != "" && kept.Node == g.OwnerName() && slices.EqualFunc(g.Spec().Disks, kept.Files, func(d specs.Disk, token string) bool {
 		return !hasChangeToken(g, d) || token != "" && token == g.DiskFileChangeToken(d)
 	})
 }
@@ -109,7 +156,7 @@ func (w *worker) fingerprint(ctx context.Context, node, nameOrID string) offsite
 		parts = append(parts, fmt.Sprintf("%q %d %x", part.Name, part.Size, part.Root))
 	}
 	slices.Sort(parts)
-	return offsite.Fingerprint{Files: snap.Files, Digest: fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, parts)))}
+	return offsite.Fingerprint{Node: node, Files: snap.Files, Digest: fmt.Sprintf("%x", sha256.Sum256(fmt.Append(nil, parts)))}
 }
 
 func (w *worker) findOnNode(ctx context.Context, node, nameOrID string) (*snapshot.Store, snapshot.Snapshot, error) {

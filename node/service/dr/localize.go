@@ -10,6 +10,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/offsite"
 	"vmctl/node/records"
+	"vmctl/node/service"
 	"vmctl/node/service/snapshots"
 	"vmctl/snapshot"
 	"vmctl/vm/disk"
@@ -43,9 +44,6 @@ func (s *Service) localize(st standing, point offsite.Point, name string, extra 
 			snap.Spec.Disks[i].Pool = specs.LocalPool
 			warnings = append(warnings, fmt.Sprintf("disk %s streams into pool %s; afterwards, run `vmctl vm disk move %s %[1]s %[4]s`",
 				d.Name, specs.LocalPool, snap.Spec.Name, pool))
-			if former != nil {
-				warnings = append(warnings, fmt.Sprintf("a former volume of disk %s stays until you delete it; the event files-left names it", d.Name))
-			}
 		}
 	}
 	if len(unmapped) > 0 {
@@ -75,10 +73,8 @@ func (s *Service) checkRunnable(ctx context.Context, st standing, snap snapshot.
 	if other, exists := s.Guests.LookupSpec(spec.Name); exists && other.UUID != snap.VM {
 		return api.Errorf(api.Conflict, "%s: another guest has that name", attempt).WithHint("Give it another one with --as NAME.")
 	}
-	for _, node := range s.Peers.Names() {
-		if st.guest != nil && !s.Peers.IsReachable(node) {
-			return api.Errorf(api.Unreachable, "%s: node %s must answer, so that the guest's former disks can be removed", attempt, node)
-		}
+	if err := s.checkFormerRemovable(st); err != nil {
+		return service.Prefixed(attempt, err)
 	}
 	// The other site has written the spec, so it reaches QEMU only after the checks of a new guest.
 	spec = snapshots.InstantRestoreSpec(snap)

@@ -15,6 +15,7 @@ import (
 	"vmctl/node/service/guests"
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/snapshots"
+	"vmctl/node/service/storage"
 	"vmctl/node/service/topology"
 	"vmctl/node/task"
 	"vmctl/store"
@@ -26,6 +27,7 @@ type Deps struct {
 	Hardware  *hardware.Service
 	Capacity  *capacity.Service
 	Topology  *topology.Service
+	Diverged  *storage.Diverged
 	Power     *guests.Power
 	Snapshots *snapshots.Service
 	Cloner    *snapshots.Cloner

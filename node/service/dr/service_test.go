@@ -13,12 +13,12 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/cluster"
-	"vmctl/node/guest"
 	"vmctl/node/offsite"
 	"vmctl/node/operation"
 	"vmctl/node/records"
+	"vmctl/node/replication"
 	"vmctl/node/service/agenttest"
-	"vmctl/node/service/guests"
+	"vmctl/node/service/storage"
 	"vmctl/node/task"
 	"vmctl/snapshot"
 	"vmctl/vm/specs"
@@ -38,7 +38,8 @@ func withShop(t *testing.T, test func(*testing.T, shop)) {
 func newShop(n *agenttest.Agent) shop {
 	spec := agenttest.Spec("till", specs.ProtectNone)
 	spec.Autostart = true
-	s := shop{n, New(n.T.Context(), n.Base, n.DB, Deps{Power: n.Power, Capacity: n.Capacity, Hardware: n.Hardware}), n.MustCreate(spec)}
+	deps := Deps{Power: n.Power, Capacity: n.Capacity, Hardware: n.Hardware, Diverged: storage.NewDiverged(n.Base, replication.DivergedDiskRetentionPolicy{})}
+	s := shop{n, New(n.T.Context(), n.Base, n.DB, deps), n.MustCreate(spec)}
 	n.Guests.SetStartGate(s.dr)
 	n.Must(s.dr.sites.Set("hq", &records.DRSite{ID: "shop"}))
 	n.Must(s.dr.enable(s.id, "till", records.DRGuest{RPO: time.Minute}))
@@ -351,40 +352,4 @@ func TestUndoneMoveOfAStoppedGuestPermitsNoStart(t *testing.T) {
 		s.Must(s.dr.workerOf(s.id).finishOwnMove(t.Context(), s.Guests.Get(s.id), operation.Record{Kind: operation.MoveSite}))
 		s.WantRefusal(s.Do("till", api.Start), api.Unsafe, "has not confirmed")
 	})
-}
-
-func TestRemovalOfAFormerGuestLeavesEdits(t *testing.T) {
-	for _, c := range []struct{ isEdited, isForced, isRecovered, isLeft bool }{
-		{},
-		{isEdited: true, isLeft: true},
-		{isEdited: true, isRecovered: true, isLeft: true},
-		{isEdited: true, isForced: true},
-		{isEdited: true, isForced: true, isRecovered: true},
-	} {
-		inAnHour := time.Now().Add(time.Hour)
-		synctest.Test(t, func(t *testing.T) {
-			time.Sleep(time.Until(inAnHour)) // files have real times, and get a token only once those are past
-			s := newShop(agenttest.New(t, "a", "a:7440"))
-			g, d := s.Guests.Get(s.id), specs.Disk{Name: "root", Format: specs.FormatRaw, Size: specs.MiB}
-			s.Must(g.UpdateOwnedRecord(func(r *records.Guest) { r.Spec.Disks = []specs.Disk{d} }))
-			path := g.DiskFile(d).Path
-			s.Must(errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte("kept"), 0o600)))
-			kept := offsite.Fingerprint{Files: []string{g.DiskFileChangeToken(d)}}
-			s.Must(s.dr.storeClaim(s.id, offsite.Claim{Tenure: offsite.Tenure{Generation: 2}, Site: "hq", WasHeld: true, Kept: kept}))
-			if c.isEdited {
-				s.Must(os.WriteFile(path, []byte("edited"), 0o600))
-			}
-			if c.isRecovered {
-				recoverers := guest.Recoverers{OfGuest: map[operation.Kind]guest.Recoverer{}}
-				guests.AddRecoverers(recoverers, s.Editor, s.Remover)
-				_, err := recoverers.OfGuest[operation.Remove].Recover(t.Context(), g, operation.Record{Force: c.isForced})
-				s.Must(err)
-			} else {
-				s.Must(s.Remover.Remove(t.Context(), s.id, c.isForced))
-			}
-			if data, err := os.ReadFile(filepath.Join(s.StateDir, "removed", "till-root.raw")); (err == nil) != c.isLeft {
-				t.Errorf("%+v: the removal has left %q: %v", c, data, err)
-			}
-		})
-	}
 }

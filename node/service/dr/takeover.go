@@ -126,12 +126,13 @@ func (w *worker) takeOver(ctx context.Context, st standing) error {
 	case i < 0:
 		return fmt.Errorf("node %s lacks point %s", w.Node, claim.Point)
 	}
-	if claim.Stage < offsite.Cleared {
+	var left []string
+	if former := st.guest; claim.Stage < offsite.Cleared {
 		claim.Former = st.formerSpec()
 		if err := cmp.Or(w.clear(ctx, st, claim), ctx.Err()); err != nil {
 			return err
 		}
-		st.claim, st.guest = claim, nil
+		st.claim, st.guest, left = claim, nil, describeLeft(former)
 		if err := w.advance(claim, offsite.Cleared); err != nil {
 			return err
 		}
@@ -145,7 +146,7 @@ func (w *worker) takeOver(ctx context.Context, st standing) error {
 		return cmp.Or(err, ctx.Err())
 	}
 	w.update(func(now *workerState) {
-		now.warnings, now.newest, now.incomplete, now.isPointWanted = append(warnings, more...), "", "", true
+		now.warnings, now.newest, now.incomplete, now.isPointWanted = slices.Concat(warnings, left, more), "", "", true
 	})
 	if err != nil {
 		w.decline(takeoverID(claim.Tenure), err)

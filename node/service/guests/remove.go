@@ -84,7 +84,12 @@ func (r *Remover) remove(ctx context.Context, guestName string, killIfRunning, d
 		return report, err
 	}
 	g.CancelOperations(operation.AddDisk)
-	if err := r.storage.ClaimSharedDisksForRemoval(ctx, g, killIfRunning); err != nil {
+	if discardsEdits || g.CheckHeld() == nil {
+		err = r.storage.ClaimSharedDisksForRemoval(ctx, g, killIfRunning)
+	} else if g.Spec().HasSharedDisks() { // they are spared, so their pool need not work
+		err = r.storage.ReserveSharedDisks(ctx, g, "remove")
+	}
+	if err != nil {
 		return report, err
 	}
 	if err := r.rememberName(g.Spec()); err != nil {
