@@ -128,7 +128,7 @@ var errNotPreserved = errors.New("the disks that must stay are not set aside, wh
 // deleteFiles deletes the local files of a removed guest. It leaves the disk files that the user
 // supplied (path=). If such a disk's current data is in another file, that file is left too.
 func (g *Guest) deleteFiles() error {
-	left, err := g.preserveUserDisks()
+	left, err := g.preserveDisks()
 	g.removal = model.Removal{Left: left}
 	if err != nil {
 		g.removal.Left = append(left, g.removalFile(g.Layout.State, "all files of the guest: "+events.JoinLines(err.Error())))
@@ -194,10 +194,11 @@ func (g *Guest) isSpared(d specs.Disk) bool {
 	return slices.Contains(g.State().LocalState().Spared, d.Name)
 }
 
-// preserveUserDisks protects the data of path= disks and of spared disks from deletion and returns the preserved files.
-func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
+// preserveDisks protects the data of path= disks and of spared disks from deletion and returns the preserved files.
+func (g *Guest) preserveDisks() (left []model.RemovalFile, err error) {
 	st := g.State()
-	if !slices.ContainsFunc(st.Record().Spec.Disks, func(d specs.Disk) bool { return d.Path != "" || g.isSpared(d) }) {
+	isPreserved := func(d specs.Disk) bool { return d.Path != "" || g.isSpared(d) }
+	if !slices.ContainsFunc(st.Record().Spec.Disks, isPreserved) {
 		return nil, nil
 	}
 	// LocalState.Unused lists leftovers of disk moves, such as a half-written copy. Delete those
@@ -215,7 +216,7 @@ func (g *Guest) preserveUserDisks() (left []model.RemovalFile, err error) {
 	local := st.LocalState()
 	current := st.IsOwner() || local.SwitchedOver == nil && (local.Epoch != 0 || !local.Replica && len(local.Relocated) > 0)
 	for _, d := range st.Record().Spec.Disks {
-		if d.Path == "" && !g.isSpared(d) {
+		if !isPreserved(d) {
 			continue
 		}
 		file := g.DiskFile(d)
