@@ -32,7 +32,7 @@ func vmCommand() *cli.Command {
 		vmVerbCommand(api.Unpause, "resume a paused guest"),
 		&cli.Command{
 			Name: "rm", Usage: "remove a stopped guest with its disks and its replica", ArgsUsage: "NAME",
-			Flags:  []cli.Flag{forceFlag("stop the guest if it is running, and remove it even if its partner is unreachable")},
+			Flags:  []cli.Flag{forceFlag("stop the guest, ignore an unreachable partner, and delete disks that changed after it left this site")},
 			Action: vmRemove,
 		},
 		vmSSHCommand(), vmTuneCommand(), vmConsoleCommand(), vmLogsCommand(), vmWaitCommand(), vmDivergedCommand(),

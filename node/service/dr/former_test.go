@@ -1,18 +1,25 @@
 package dr
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"vmctl/node/api"
+	"vmctl/node/cluster"
 	"vmctl/node/guest"
 	"vmctl/node/offsite"
 	"vmctl/node/operation"
 	"vmctl/node/records"
+	"vmctl/node/replication/ledger"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/guests"
 	"vmctl/snapshot"
@@ -20,8 +27,9 @@ import (
 )
 
 func TestRemovalOfAFormerGuestLeavesEdits(t *testing.T) {
-	for _, c := range []struct{ isEdited, isForced, isRecovered, failsOnce, isLeft bool }{
+	for _, c := range []struct{ isEdited, isOpen, isForced, isRecovered, failsOnce, isLeft bool }{
 		{},
+		{isOpen: true, isLeft: true},
 		{isEdited: true, isLeft: true},
 		{isEdited: true, isRecovered: true, isLeft: true},
 		{isEdited: true, failsOnce: true, isLeft: true},
@@ -41,6 +49,12 @@ func TestRemovalOfAFormerGuestLeavesEdits(t *testing.T) {
 			if c.isEdited {
 				s.Must(os.WriteFile(path, []byte("edited"), 0o600))
 			}
+			file, err := os.Open(path)
+			s.Must(err)
+			defer file.Close()
+			if c.isOpen { // QEMU's lock for the permission to write
+				s.Must(unix.FcntlFlock(file.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_RDLCK, Start: 101, Len: 1}))
+			}
 			aside := filepath.Join(s.StateDir, "removed")
 			if c.failsOnce {
 				s.Must(os.WriteFile(aside, nil, 0o600))
@@ -57,25 +71,88 @@ func TestRemovalOfAFormerGuestLeavesEdits(t *testing.T) {
 				s.Must(os.Remove(aside))
 				s.ResumeCleanups()
 			}
-			if data, err := os.ReadFile(filepath.Join(aside, "till-root.raw")); (err == nil) != c.isLeft {
-				t.Errorf("%+v: the removal has left %q: %v", c, data, err)
+			original, err := file.Stat()
+			s.Must(err)
+			// A copy would take long, and miss later writes.
+			if left, err := os.Stat(filepath.Join(aside, "till-root.raw")); (err == nil) != c.isLeft || c.isLeft && !os.SameFile(left, original) {
+				t.Errorf("%+v: the removal has left %v: %v", c, left, err)
 			}
 		})
 	}
 }
 
+// localAgent removes guests without a detour through the API.
+type localAgent struct {
+	Agent
+	remover *guests.Remover
+}
+
+func (a localAgent) Remove(ctx context.Context, name string, force bool) error {
+	return a.remover.Remove(ctx, name, force)
+}
+
+// makeFormer gives the guest to hq, with disks that have not changed since.
+func (s shop) makeFormer() standing {
+	s.dr.Agent = localAgent{remover: s.Remover}
+	kept := offsite.Fingerprint{Node: s.Node, Digest: "known"}
+	s.Must(s.dr.storeClaim(s.id, offsite.Claim{Tenure: offsite.Tenure{Generation: 2}, Site: "hq", WasHeld: true, Kept: kept}))
+	st, err := s.dr.standingOf(s.id)
+	s.Must(err)
+	return st
+}
+
+func (s shop) wantFormerKept(st standing, code api.Code, says string) {
+	s.T.Helper()
+	var point snapshot.Snapshot
+	point.VM, point.Spec = s.id, st.guest.Spec()
+	s.WantRefusal(s.dr.checkRunnable(s.T.Context(), st, point, true), code, says)
+	s.WantRefusal(s.dr.workerOf(s.id).removeFormer(s.T.Context(), st), code, says)
+}
+
 func TestDivergedDisksKeepAFormerGuest(t *testing.T) {
 	withShop(t, func(t *testing.T, s shop) {
-		s.claim(3, offsite.Known, true)
-		st, err := s.dr.standingOf(s.id)
-		dir := filepath.Join(s.Layout(s.id).State, "kept-epoch-7")
-		s.Must(errors.Join(err, os.Mkdir(dir, 0o700)))
-		var point snapshot.Snapshot
-		point.VM, point.Spec = s.id, st.guest.Spec()
-		s.WantRefusal(s.dr.checkRunnable(t.Context(), st, point, true), api.Unsafe, "--rm 7")
-		s.WantRefusal(s.dr.workerOf(s.id).removeFormer(t.Context(), st), api.Unsafe, "--rm 7")
+		st, dir := s.makeFormer(), filepath.Join(s.Layout(s.id).State, "kept-epoch-7")
+		s.Must(os.Mkdir(dir, 0o700))
+		s.wantFormerKept(st, api.Unsafe, "--rm 7")
 		s.Must(os.WriteFile(filepath.Join(dir, ".whole"), nil, 0o600))
-		s.Must(s.dr.checkRunnable(t.Context(), st, point, true))
+		s.Must(s.dr.workerOf(s.id).removeFormer(t.Context(), st))
+		if logged := s.Logged("kept-removed"); len(logged) != 1 || !strings.Contains(logged[0], "epoch 7, on node a") {
+			t.Errorf("the removal of complete diverged disks has recorded %q", logged)
+		}
+	})
+}
+
+func TestOtherNodeKeepsAFormerGuest(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		s := newShop(n)
+		st := s.makeFormer()
+		announce := func(list ...records.DivergedDisks) {
+			s.SyncFromPeer(cluster.SyncMessage{Node: agenttest.CurrentPeerInfo(), Diverged: map[string][]records.DivergedDisks{s.id: list}})
+		}
+		for _, d := range []records.DivergedDisks{
+			{Epoch: 7},
+			{Epoch: 8, ReplicaComplete: true, OwnerAltered: true},
+			{Epoch: ledger.FirstAlteration, ReplicaComplete: true},
+		} {
+			announce(d)
+			s.wantFormerKept(st, api.Unsafe, fmt.Sprint("--rm ", d.Epoch))
+		}
+		announce()
+		s.LosePeer()
+		s.wantFormerKept(st, api.Unreachable, "node b must answer")
+	})
+}
+
+func TestHintsWarnThatForceDiscardsEdits(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		s := newShop(n)
+		s.claim(1, offsite.Held, true)
+		s.dr.clearances.permit(s.id)
+		s.Must(s.Do("till", api.Start))
+		s.makeFormer()
+		s.WantRefusal(s.Remover.Remove(t.Context(), s.id, false), api.Conflict, "--force also discards")
+		s.LosePeer()
+		s.WantRefusal(s.Remover.Remove(t.Context(), s.id, false), api.Unreachable, "--force also discards")
 	})
 }
 

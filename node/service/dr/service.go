@@ -21,6 +21,13 @@ import (
 	"vmctl/store"
 )
 
+// Agent is a client of this agent, whose calls reach a guest's owner.
+type Agent interface {
+	Remove(ctx context.Context, guest string, force bool) error
+	TakeSnapshot(ctx context.Context, guest string, options api.SnapshotOptions, progress func(api.SnapshotProgress) error) (api.SnapshotProgress, error)
+	RemoveSnapshot(ctx context.Context, guest, name string) error
+}
+
 // Deps are the components that the Service uses.
 type Deps struct {
 	Pools     *pool.Manager
@@ -31,8 +38,7 @@ type Deps struct {
 	Power     *guests.Power
 	Snapshots *snapshots.Service
 	Cloner    *snapshots.Cloner
-	// Agent is a client of this agent, whose calls reach a guest's owner.
-	Agent *api.Client
+	Agent     Agent
 	// ForeignBackups returns the newest backup of each of the other clusters' guests in a target.
 	ForeignBackups func(ctx context.Context, target string) ([]snapshots.Located, error)
 }

@@ -62,7 +62,7 @@ func (r *Remover) remove(ctx context.Context, guestName string, killIfRunning, d
 	partner := r.Peers.PartnerOf(g.ID)
 	if partner != "" && !r.Peers.IsReachable(partner) && r.topology.Current().NeedsPartnerForRemoval(g) && !killIfRunning {
 		return report, api.Errorf(api.Unreachable, "remove %s: node %s does not answer, so the replica there cannot be removed", guestName, partner).
-			WithHint("Wait for that node, or give --force. Then the replica is removed when the node is back.")
+			WithHint("Wait for that node, or give --force. Then the replica is removed when the node is back.%s", forceWarning(g))
 	}
 	ctx, op, err := g.Admit(ctx, "remove", operation.Record{Kind: operation.Remove, Force: discardsEdits})
 	if err != nil {
@@ -131,6 +131,14 @@ func (r *Remover) remove(ctx context.Context, guestName string, killIfRunning, d
 	return api.GuestRemovalResult{Deleted: slices.Concat(report.Deleted, deleted), Left: slices.Concat(report.Left, left)}, nil
 }
 
+// forceWarning completes a hint that suggests --force.
+func forceWarning(g *guest.Guest) string {
+	if g.CheckHeld() == nil {
+		return ""
+	}
+	return " The guest has gone to another site, so --force also discards later changes to its disks here."
+}
+
 // remoteFiles lists the files that other nodes delete, and those they leave, when they learn of
 // the guest's removal.
 func (r *Remover) remoteFiles(g *guest.Guest) (deleted, left []api.RemovedGuestFile) {
@@ -180,7 +188,8 @@ func (r *Remover) stopForRemoval(ctx context.Context, g *guest.Guest, op *guest.
 			return err
 		}
 		if m != nil {
-			return api.Errorf(api.Conflict, "remove %s: it is running", g.Name()).WithHint("First stop it with `vmctl vm stop %s`, or give --force.", g.Name())
+			return api.Errorf(api.Conflict, "remove %s: it is running", g.Name()).
+				WithHint("First stop it with `vmctl vm stop %s`, or give --force.%s", g.Name(), forceWarning(g))
 		}
 	}
 	if now := g.State(); !now.CheckedForLeftoverQEMU() || !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
