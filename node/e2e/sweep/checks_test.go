@@ -503,10 +503,14 @@ func (s *site) awaitNoVotes(ctx context.Context) error {
 	s.patience = max(s.patience, time.Minute)
 	return s.await(ctx, func() error {
 		for h, client := range s.clients {
-			if cluster, err := client.Cluster(ctx); err != nil {
+			cluster, err := client.Cluster(ctx)
+			if err != nil {
 				return err
-			} else if slices.ContainsFunc(cluster.Members, func(m api.Member) bool { return m.Name == h.Name && m.Votes+m.EndedSeats > 0 }) {
-				return fmt.Errorf("%s has leftover votes or lease records", h.Name)
+			}
+			for _, m := range cluster.Members {
+				if m.Name == h.Name && m.Votes+m.EndedSeats > 0 {
+					return fmt.Errorf("%s has %d leftover votes and %d leftover lease records", h.Name, m.Votes, m.EndedSeats)
+				}
 			}
 		}
 		return nil

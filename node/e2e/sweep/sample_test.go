@@ -39,6 +39,11 @@ func (b *bench) run(ctx context.Context, name string, hosts int, scenario func(*
 	if err = scenario(b.site); err == nil || errors.Is(err, errMissed) {
 		return err
 	}
+	return b.fail(ctx, name, err)
+}
+
+// fail saves the site's diagnostics, and closes it.
+func (b *bench) fail(ctx context.Context, name string, err error) error {
 	dir, _ := filepath.Abs(filepath.Join(*stateDir, "failures", fmt.Sprintf("%.6x", sha256.Sum256([]byte(name)))))
 	return errors.Join(fmt.Errorf("%w\nlogs: %s", err, dir), b.site.saveDiagnostics(ctx, dir, name+"\n"+err.Error()), b.close())
 }
@@ -53,9 +58,11 @@ func (b *bench) retire() {
 	if b.site == nil {
 		return
 	}
-	scenarios := b.scenarios
-	if err := errors.Join(b.site.awaitNoVotes(context.Background()), b.close()); err != nil {
-		b.t.Errorf("%v after the scenarios %q", err, scenarios)
+	ctx, name := context.Background(), fmt.Sprintf("after the scenarios %q", b.scenarios)
+	if err := b.site.awaitNoVotes(ctx); err != nil {
+		b.t.Errorf("%s: %v", name, b.fail(ctx, name, err))
+	} else if err := b.close(); err != nil {
+		b.t.Errorf("%s: %v", name, err)
 	}
 }
 
