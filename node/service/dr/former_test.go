@@ -101,11 +101,15 @@ func (s shop) makeFormer() standing {
 	return st
 }
 
-func (s shop) wantFormerKept(st standing, code api.Code, says string) {
-	s.T.Helper()
+func (s shop) checkRunnable(st standing) error {
 	var point snapshot.Snapshot
 	point.VM, point.Spec = s.id, st.guest.Spec()
-	s.WantRefusal(s.dr.checkRunnable(s.T.Context(), st, point, true), code, says)
+	return s.dr.checkRunnable(s.T.Context(), st, point, true)
+}
+
+func (s shop) wantFormerKept(st standing, code api.Code, says string) {
+	s.T.Helper()
+	s.WantRefusal(s.checkRunnable(st), code, says)
 	s.WantRefusal(s.dr.workerOf(s.id).removeFormer(s.T.Context(), st), code, says)
 }
 
@@ -115,10 +119,23 @@ func TestDivergedDisksKeepAFormerGuest(t *testing.T) {
 		s.Must(os.Mkdir(dir, 0o700))
 		s.wantFormerKept(st, api.Unsafe, "--rm 7")
 		s.Must(os.WriteFile(filepath.Join(dir, ".whole"), nil, 0o600))
+		s.Must(s.checkRunnable(st))
 		s.Must(s.dr.workerOf(s.id).removeFormer(t.Context(), st))
 		if logged := s.Logged("kept-removed"); len(logged) != 1 || !strings.Contains(logged[0], "epoch 7, on node a") {
 			t.Errorf("the removal of complete diverged disks has recorded %q", logged)
 		}
+	})
+}
+
+func TestDivergedDisksDelayATakeover(t *testing.T) {
+	withShop(t, func(t *testing.T, s shop) {
+		s.claim(3, offsite.Known, true)
+		st, err := s.dr.standingOf(s.id)
+		dir := filepath.Join(s.Layout(s.id).State, "kept-epoch-7")
+		s.Must(errors.Join(err, os.Mkdir(dir, 0o700)))
+		s.wantFormerKept(st, api.Unsafe, "--rm 7")
+		s.Must(os.WriteFile(filepath.Join(dir, ".whole"), nil, 0o600))
+		s.Must(s.checkRunnable(st))
 	})
 }
 
@@ -149,6 +166,10 @@ func TestHintsWarnThatForceDiscardsEdits(t *testing.T) {
 		s.claim(1, offsite.Held, true)
 		s.dr.clearances.permit(s.id)
 		s.Must(s.Do("till", api.Start))
+		err := s.Remover.Remove(t.Context(), s.id, false)
+		if s.WantRefusal(err, api.Conflict, "give --force"); strings.Contains(api.AsError(err).Hint, "discards") {
+			t.Errorf("a guest of this site gets the hint %q", api.AsError(err).Hint)
+		}
 		s.makeFormer()
 		s.WantRefusal(s.Remover.Remove(t.Context(), s.id, false), api.Conflict, "--force also discards")
 		s.LosePeer()
