@@ -93,14 +93,6 @@ func (w *Witness) HasGuest(id GuestID) bool { return w.find(id) != nil }
 // GuestCount returns the number of guests that the core has records for, including removed ones.
 func (c *LeaseCore) GuestCount() int { return len(c.guests) }
 
-// Guests returns the IDs of the guests that the witness has records for.
-func (w *Witness) Guests() (ids []GuestID) {
-	for i := range w.guests {
-		ids = append(ids, w.guests[i].rec.Guest)
-	}
-	return ids
-}
-
 // Records returns the witness's records.
 func (w *Witness) Records() (records []GuestRecord) {
 	for i := range w.guests {

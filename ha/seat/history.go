@@ -139,6 +139,15 @@ func (n *Node) Supersede(now ha.Time, id ID) Output {
 	return n.finishStep(now, nil)
 }
 
+// Retire records a third vote's report that a seat has ended. A host that has taken its predecessor's name, or whose
+// cluster has shrunk and grown again, has no floors and would never retire that seat. The report ends no seat of this host.
+func (n *Node) Retire(now ha.Time, id ID) Output {
+	if len(n.guests[id.UUID].seats) > 0 {
+		return Output{}
+	}
+	return n.Supersede(now, id.Next())
+}
+
 // DropPair deletes the core of a partner that never returns, unless it has a current seat. The caller's store function
 // deletes the core's stored state and raises the floors, in one transaction.
 func (n *Node) DropPair(partner ha.NodeID, store func(seats []ID) error) (dropped bool, err error) {

@@ -194,6 +194,34 @@ func TestOldHeartbeatAtARestartedVoter(t *testing.T) {
 	}
 }
 
+func TestHostsWithoutFloorsRetireAnEndedSeat(t *testing.T) {
+	for _, replaced := range [][]int{{0}, {1}, {0, 1}} {
+		w := newWorld(0, 1, "")
+		w.cut[1][3] = true // the third vote cannot sweep
+		w.remove(w.hosts[0], w.guests[0])
+		if w.run(2 * seconds); len(w.hosts[3].votes[pairOf(w.hosts[0], w.hosts[1])]) != 1 || !w.guests[0].removed {
+			t.Fatal("the third vote is not the last to have the seat")
+		}
+		for _, i := range replaced {
+			w.powerOff(w.hosts[i])
+			clear(w.hosts[i].floors)
+		}
+		if w.settle() != "" {
+			t.Errorf("without the floors of the hosts %v: %s", replaced, w.violation)
+		}
+	}
+}
+
+func TestRetireLeavesAHeldSeat(t *testing.T) {
+	w := newWorld(0, 1, "")
+	for _, h := range w.hosts[:2] {
+		w.execute(h, h.node.Retire(w.now(h), ID{"g0", 3}))
+	}
+	if w.settle() != "" {
+		t.Error(w.violation)
+	}
+}
+
 func FuzzID(f *testing.F) {
 	for _, seed := range []string{"a", "a#1", "a#0", "a#01", "a#", "a#1#2", "a#18446744073709551615"} {
 		f.Add(seed)

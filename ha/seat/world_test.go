@@ -386,6 +386,12 @@ func (w *world) sweep(h *host) {
 		for _, guest := range slices.Sorted(maps.Keys(table)) {
 			id := Of(guest)
 			retired := func(other *host) bool { return w.connected(h, other) && other.node.HasRetired(id) }
+			hasEnded := table[guest].Gone || retired(a) || retired(b)
+			for _, other := range []*host{a, b} {
+				if hasEnded && w.connected(h, other) && !retired(other) {
+					w.execute(other, other.node.Retire(w.now(other), id))
+				}
+			}
 			if retired(a) && retired(b) || w.mutant == mutantSweepEarly && id.Number < w.guest(id.UUID).left {
 				w.vote(h, pair, ha.ForgetGuest{Guest: guest})
 			}

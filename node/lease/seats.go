@@ -123,6 +123,11 @@ func (d *Driver) NewestSeat(ctx context.Context, uuid string) (number uint64, er
 	return number, err
 }
 
+// Retire records that a seat has ended; see seat.Node.Retire.
+func (d *Driver) Retire(ctx context.Context, id seat.ID) error {
+	return d.withSeats(ctx, func() error { d.apply(d.seats.Retire(now(), id)); return nil })
+}
+
 // Retired reports for each seat whether this node will never use it again.
 func (d *Driver) Retired(ctx context.Context, ids []ha.GuestID) (retired []bool, err error) {
 	err = d.withSeats(ctx, func() error {

@@ -169,7 +169,7 @@ func TestSweepNeedsBothNodes(t *testing.T) {
 	v.expectHeld("a", object{"retired": []object{ofA("g#1")}}, ofA("g#1"), ofA("h#1"))
 	v.expectHeld("a", object{"retired": []object{ofA("g#1")}}, ofA("g#1"), ofA("h#1"))
 	v.expectHeld("d", object{"retired": []object{ofB("g#1")}})
-	v.expectHeld("b", object{}, ofB("g#1"), ofB("h#1"))
+	v.expectHeld("b", object{}, with(ofB("g#1"), object{"ended": true}), ofB("h#1"))
 	v.expectHeld("b", object{"retired": []object{ofB("g#1"), ofB("i#1")}}, ofB("h#1"))
 	v.expectKeys("shop/a/b/h#1")
 

@@ -18,6 +18,8 @@ import (
 type Seat struct {
 	Partner string     `msgpack:"partner"`
 	ID      ha.GuestID `msgpack:"id"`
+	// HasEnded is set in a voter's answer if its record is a tombstone, or the partner has retired the seat.
+	HasEnded bool `msgpack:"ended,omitempty"`
 }
 
 type sweepRequest struct {
@@ -35,8 +37,8 @@ type reliedRecords struct {
 
 // retirement records that a node will never use a seat again.
 type retirement struct {
-	node string
-	seat Seat
+	node, partner string
+	seat          ha.GuestID
 }
 
 // Sweep tells a voter which nodes are expelled, and which of its records this node has retired. reliedOn returns the records for which
@@ -110,18 +112,19 @@ func (c *cluster) sweep(node string, request sweepRequest) (held []Seat, _ error
 	}
 	for _, seat := range request.Retired {
 		if w := c.pairs[pairOf(node, seat.Partner)]; w != nil && w.HasGuest(seat.ID) {
-			c.retired[retirement{node, seat}] = true
+			c.retired[retirement{node, seat.Partner, seat.ID}] = true
 		}
 	}
 	for p, w := range c.pairs {
-		for _, id := range w.Guests() {
-			first, second := retirement{p[0], Seat{p[1], id}}, retirement{p[1], Seat{p[0], id}}
+		for _, record := range w.Records() {
+			id := record.Guest
+			first, second := retirement{p[0], p[1], id}, retirement{p[1], p[0], id}
 			if (c.retired[first] || c.expelled[p[0]]) && (c.retired[second] || c.expelled[p[1]]) {
 				c.step(p, ha.ForgetGuest{Guest: id})
 				delete(c.retired, first)
 				delete(c.retired, second)
 			} else if i := slices.Index(p[:], node); i >= 0 {
-				held = append(held, Seat{p[1-i], id})
+				held = append(held, Seat{p[1-i], id, record.Gone || c.retired[retirement{p[1-i], node, id}]})
 			}
 		}
 		if w.GuestCount() == 0 && (c.expelled[p[0]] || c.expelled[p[1]]) {

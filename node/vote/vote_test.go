@@ -1,8 +1,10 @@
 package vote
 
 import (
+	"errors"
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"vmctl/ha"
@@ -48,7 +50,7 @@ func TestASeatIsForgottenWhenBothNodesHaveRetiredIt(t *testing.T) {
 		node, partner string
 		left          int
 	}{{"a", "b", 1}, {"d", "a", 1}, {"b", "a", 0}} {
-		if _, err := c.sweep(step.node, sweepRequest{Retired: []Seat{{step.partner, "g#1"}}}); err != nil {
+		if _, err := c.sweep(step.node, sweepRequest{Retired: []Seat{{Partner: step.partner, ID: "g#1"}}}); err != nil {
 			t.Fatal(err)
 		}
 		if left := start(t, db, 3).seatCount(); left != step.left {
@@ -57,9 +59,32 @@ func TestASeatIsForgottenWhenBothNodesHaveRetiredIt(t *testing.T) {
 	}
 }
 
+func TestOnlyATombstoneOrARetirementEndsASeat(t *testing.T) {
+	removal := renewal("g#1")
+	removal.Renewals[0].Rev, removal.Renewals[0].Gone = 2, true
+	for name, test := range map[string]struct {
+		heartbeat ha.Heartbeat
+		ofPartner sweepRequest
+		hasEnded  bool
+	}{
+		"live":      {renewal("g#1"), sweepRequest{}, false},
+		"expelled":  {renewal("g#1"), sweepRequest{Expelled: []string{"a"}}, false}, // b may yet learn that the seat was ceded to it
+		"tombstone": {removal, sweepRequest{}, true},
+		"retired":   {renewal("g#1"), sweepRequest{Retired: []Seat{{Partner: "b", ID: "g#1"}}}, true},
+	} {
+		c := start(t, votedFor(t, "g#1"), 2)
+		_, voteErr := c.handle(pairOf("a", "b"), test.heartbeat)
+		_, partnerErr := c.sweep("a", test.ofPartner)
+		held, err := c.sweep("b", sweepRequest{})
+		if err = errors.Join(voteErr, partnerErr, err); err != nil || !slices.Equal(held, []Seat{{"a", "g#1", test.hasEnded}}) {
+			t.Errorf("%s: the voter holds %v, %v", name, held, err)
+		}
+	}
+}
+
 func TestAnExpelledNodeGetsNoLease(t *testing.T) {
 	db := votedFor(t, "g#1")
-	held, err := start(t, db, 2).sweep("b", sweepRequest{Expelled: []string{"a"}, Retired: []Seat{{"a", "g#1"}}})
+	held, err := start(t, db, 2).sweep("b", sweepRequest{Expelled: []string{"a"}, Retired: []Seat{{Partner: "a", ID: "g#1"}}})
 	if err != nil || len(held) != 0 {
 		t.Fatalf("the voter still holds %v, %v", held, err)
 	}

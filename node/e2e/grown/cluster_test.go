@@ -250,6 +250,11 @@ func (c *cluster) removeAllGuests() {
 		c.run(c.LiveNodes()[0], "vm rm --force "+name)
 	}
 	c.guests = 0
+	c.waitNothingLeftOf(guests)
+}
+
+func (c *cluster) waitNothingLeftOf(guests map[string]api.VM) {
+	c.t.Helper()
 	for _, h := range c.LiveNodes() {
 		c.eventually(func() (err error) {
 			if m := c.ownEntry(h); m.Votes+m.EndedSeats > 0 {

@@ -65,3 +65,22 @@ func TestReplaceAHost(t *testing.T) {
 	c.expectOutput(third, "status", "was removed or replaced as node c")
 	c.expectOutput(c.B, "status", "the former host of c is running")
 }
+
+// TestReplacedHostLeavesNoVotes replaces a host between the removal of its guest and the next sweep of the third vote.
+func TestReplacedHostLeavesNoVotes(t *testing.T) {
+	c := newCluster(t, 3)
+	third := c.Node("c")
+	c.run(c.A, "--node a vm create till --memory 32M --disk 16M --protection restart --replica-on c --start")
+	c.guests++
+	c.waitProtected()
+	c.must(c.A.KillAgent())
+	c.must(c.A.StartAgent(t.Context())) // a starting agent sweeps, so its next sweep is as late as it can be
+	guests := c.waitProtected()
+	c.run(c.A, "vm rm --force till")
+	c.lose(third)
+	c.runSoon(c.A, "cluster remove c --confirm-off")
+	c.must(os.RemoveAll(third.StateDir()))
+	c.powerOn(third)
+	c.must(third.JoinVia(t.Context(), c.A))
+	c.waitNothingLeftOf(guests)
+}

@@ -10,6 +10,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"vmctl/ha"
+	"vmctl/ha/seat"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/lease"
@@ -273,8 +274,11 @@ func (t *ThirdVotes) sweep(ctx context.Context, roster *records.Roster, voter st
 	defer conn.Close()
 	return vote.Sweep(conn, roster.Expelled, roster.Installations, func(held []vote.Seat) (retired []vote.Seat) {
 		var ids []ha.GuestID
-		for _, seat := range held {
-			ids = append(ids, seat.ID)
+		for _, s := range held {
+			if id := seat.Of(s.ID); s.HasEnded && t.Guests.Get(id.UUID) == nil { // the record of an existing guest raises its floor
+				_ = t.core.Retire(ctx, id) // repeated in the next sweep
+			}
+			ids = append(ids, s.ID)
 		}
 		answers, _ := t.core.Retired(ctx, ids)
 		for i, isRetired := range answers {
