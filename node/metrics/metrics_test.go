@@ -37,6 +37,11 @@ func sampleSource() fakeSource {
 				Witness: &api.Witness{Name: "w", Reachable: true},
 				Etcd:    &api.EtcdStatus{Problem: "no quorum"},
 			},
+			DR: []api.DRGuest{
+				{VM: "till", UUID: "1", Site: "hq", Node: "a", Here: true, RPOSeconds: 60, AgeSeconds: &age},
+				{VM: "new", UUID: "2", Site: "leeds", Node: "a", RPOSeconds: 60},
+				{VM: "ended", Node: "a", State: api.DREnded}, {VM: "sent-by-b", Node: "b"},
+			},
 			VMs: []api.VM{
 				{
 					Name: "till", PID: 1, State: "running", Run: true, Memory: "512M", RPOSeconds: &age,
@@ -79,6 +84,8 @@ func TestMetrics(t *testing.T) {
 		`vmctl_guest_checkpoint_age_seconds{vm="till"} 0.25`, `vmctl_guest_checkpoints_total{vm="till"} 9`,
 		`vmctl_guest_tried_backup_works{vm="till"} 1`, `vmctl_guest_memory_used_ratio{vm="till"} 0.5`,
 		`vmctl_guest_disk_written_bytes_total{disk="disk0",vm="till"} 4096`, `vmctl_guest_network_receive_bytes_total{card="52:54:00:00:00:01",vm="till"} 7`,
+		`vmctl_dr_copy_age_seconds{site="hq",uuid="1",vm="till"} 0.25`, `vmctl_dr_rpo_seconds{site="hq",uuid="1",vm="till"} 60`,
+		`vmctl_dr_here{site="hq",uuid="1",vm="till"} 1`, `vmctl_dr_here{site="leeds",uuid="2",vm="new"} 0`,
 		`vmctl_host_memory_pressure_ratio 0.5`, `vmctl_host_network_receive_bytes_total{card="52:54:00:00:00:01"} 7`,
 	} {
 		if !strings.Contains(all, "\n"+line+"\n") {
@@ -87,7 +94,7 @@ func TestMetrics(t *testing.T) {
 	}
 	for _, unknown := range []string{
 		`checkpoint_age_seconds{vm="spare"}`, `guest_protected{vm="spare"}`, `lease_remaining_seconds{vm="spare"}`,
-		`backup_time_seconds{vm="spare"}`, `guest_up{vm="silent"}`,
+		`backup_time_seconds{vm="spare"}`, `guest_up{vm="silent"}`, `dr_copy_age_seconds{site="leeds"`, `vm="ended"`, `vm="sent-by-b"`,
 	} {
 		if strings.Contains(all, unknown) {
 			t.Errorf("%s is exported although its value is unknown", unknown)
