@@ -215,16 +215,7 @@ func (s session) readRoster(ctx context.Context, local *records.Roster) (*record
 // writeRoster stores a roster if the stored one still has the given revision.
 func (s session) writeRoster(ctx context.Context, roster records.Roster, revision int64) (written bool, _ error) {
 	roster.External = nil
-	return s.putIf(ctx, clientv3.Compare(clientv3.ModRevision(s.rosterKey()), "=", revision), s.rosterKey(), roster)
-}
-
-func (s session) putIf(ctx context.Context, condition clientv3.Cmp, key string, value any) (written bool, _ error) {
-	data, err := msgpack.Marshal(value)
-	if err != nil {
-		return false, err
-	}
-	result, err := s.Txn(ctx).If(condition).Then(clientv3.OpPut(key, string(data))).Commit()
-	return err == nil && result.Succeeded, err
+	return s.putIf(ctx, clientv3.Compare(clientv3.ModRevision(s.rosterKey()), "=", revision), s.rosterKey(), revision, roster)
 }
 
 // UpdateRoster changes the roster in etcd, and then has this node adopt it. change may be called
@@ -310,7 +301,7 @@ func (r *Registry) UpdateGuest(ctx context.Context, uuid string, decide func(all
 				return refusal{err}
 			}
 			unchanged := clientv3.Compare(clientv3.ModRevision(s.prefix+"guests/").WithPrefix(), "<", revision+1)
-			if written, err := s.putIf(ctx, unchanged, s.prefix+"guests/"+uuid, next); written || err != nil {
+			if written, err := s.putIf(ctx, unchanged, s.prefix+"guests/"+uuid, revision, next); written || err != nil {
 				return err
 			}
 		}

@@ -110,7 +110,7 @@ func (r *Registry) UpdateSetting(ctx context.Context, key string, next func(comm
 			if err != nil {
 				return refusal{err}
 			}
-			written, err := s.putIf(ctx, clientv3.Compare(clientv3.ModRevision(s.settingKey(key)), "=", revision), s.settingKey(key), data)
+			written, err := s.putIf(ctx, clientv3.Compare(clientv3.ModRevision(s.settingKey(key)), "=", revision), s.settingKey(key), revision, data)
 			if isInDoubt = err != nil; written || err != nil {
 				return err
 			}
