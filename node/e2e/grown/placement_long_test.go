@@ -80,7 +80,9 @@ func TestRestoreOfAPinnedGuest(t *testing.T) {
 			if v, err = h.API().VM(t.Context(), name); err == nil && v.Filling != nil {
 				return fmt.Errorf("%s is still being restored", name)
 			}
-			if jobs, _ := h.API().Jobs(t.Context()); len(jobs) > 0 {
+			// A host that loses power right after a job may not have told the others of its end.
+			isOnLiveHost := func(job api.Job) bool { return h == c.B || job.Node != c.B.Name }
+			if jobs, _ := h.API().Jobs(t.Context()); slices.ContainsFunc(jobs, isOnLiveHost) {
 				return fmt.Errorf("jobs remain: %+v", jobs)
 			}
 			return err
