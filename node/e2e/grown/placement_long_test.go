@@ -80,9 +80,7 @@ func TestRestoreOfAPinnedGuest(t *testing.T) {
 			if v, err = h.API().VM(t.Context(), name); err == nil && v.Filling != nil {
 				return fmt.Errorf("%s is still being restored", name)
 			}
-			// A host that loses power right after a job may not have told the others of its end.
-			isOnLiveHost := func(job api.Job) bool { return h == c.B || job.Node != c.B.Name }
-			if jobs, _ := h.API().Jobs(t.Context()); slices.ContainsFunc(jobs, isOnLiveHost) {
+			if jobs, _ := h.API().Jobs(t.Context()); len(jobs) > 0 {
 				return fmt.Errorf("jobs remain: %+v", jobs)
 			}
 			return err
@@ -92,6 +90,8 @@ func TestRestoreOfAPinnedGuest(t *testing.T) {
 		}
 	}
 	restore(c.B, "on-that-host")
+	c.guests++
+	c.waitProtected() // without a failover, the others could list the restore as interrupted until b returns
 	c.powerCut(c.B)
 	c.eventually(func() error {
 		if view, err := c.A.API().Cluster(t.Context()); err != nil || !slices.ContainsFunc(view.Members, func(m api.Member) bool { return !m.Reachable }) {
