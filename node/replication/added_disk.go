@@ -35,23 +35,23 @@ type copiedDisk struct {
 // CopyAddedDisk copies a disk that newSpec adds to the partner, if that keeps the replica in sync. The copy counts until
 // ForgetAddedDisk is called. Without one, the addition outdates the replica.
 func (s *Primary) CopyAddedDisk(ctx context.Context, newSpec specs.Spec, d specs.Disk) {
-	if !s.host.Peers.IsReachable(s.ReplicaNode()) || !s.host.Peers.Info(s.ReplicaNode()).KeepsWrites || !s.mayKeepInSync(ctx) {
+	if !s.host.Peers.IsReachable(s.partnerClient.ReplicaNode()) || !s.host.Peers.Info(s.partnerClient.ReplicaNode()).KeepsWrites || !s.mayKeepInSync(ctx) {
 		return
 	}
 	checkUnwritten := s.guest.WatchForWriters(d)
-	sizes, err := s.imageSizes(ctx, []specs.Disk{d})
+	sizes, err := s.localImages.imageSizes(ctx, []specs.Disk{d})
 	if err == nil {
 		err = s.copyOffline(ctx, []specs.Disk{d}, sizes, nil, func(ctx context.Context, copier *mirror.Replicator) error {
-			if err := syncRecords(ctx, s); err != nil {
+			if err := s.partnerClient.syncRecords(ctx); err != nil {
 				return err
 			}
-			conn, err := s.dial(ctx, records.PurposeAddedDisk, wire.Options{WriteTimeout: 10 * time.Second})
+			conn, err := s.partnerClient.dial(ctx, records.PurposeAddedDisk, wire.Options{WriteTimeout: 10 * time.Second})
 			if err != nil {
 				return err
 			}
 			now := s.guest.State()
 			answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
-				Seat: now.Seat(), Epoch: now.Epoch(), Disks: sizes, Spec: now.Record().Revision(), Pools: s.replicaPoolsOf(newSpec),
+				Seat: now.Seat(), Epoch: now.Epoch(), Disks: sizes, Spec: now.Record().Revision(), Pools: s.partnerClient.replicaPoolsOf(newSpec),
 			})
 			if err != nil {
 				return err
@@ -86,7 +86,7 @@ func (s *Primary) trackCopiedDisk(ctx context.Context, m *state.Machine) {
 	}
 	var err error
 	if m != nil { // QEMU has no dirty bitmap of a hot-plugged disk
-		tracker := s.diskTracking(m)
+		tracker := diskTracking(s.guest, m)
 		tracker.Disks = slices.DeleteFunc(tracker.Disks, func(d vm.BlockDevice) bool { return d.Name != c.Name })
 		_, err = tracker.RotateBitmaps(ctx)
 	}

@@ -23,12 +23,12 @@ const (
 
 // clearAlarms clears alarms that no longer apply on this node. It does nothing during agent
 // shutdown, so that the next agent inherits them.
-func (s *Primary) clearAlarms(kinds ...string) {
-	if s.host.Guests.IsAgentStopping() {
+func (h *Service) clearAlarms(g *state.Guest, kinds ...string) {
+	if h.Guests.IsAgentStopping() {
 		return
 	}
 	for _, kind := range kinds {
-		s.host.Alarms.RaiseOrClear(kind, s.guest.Name(), false, "")
+		h.Alarms.RaiseOrClear(kind, g.Name(), false, "")
 	}
 }
 
@@ -50,8 +50,8 @@ type failureStreak struct {
 // the resync alarm once the streak is long enough. An attempt that began or ended with the partner
 // unreachable resets the streak, because an unreachable partner has its own alarm. The streak also
 // starts anew if the replica has been in sync since the last failure.
-func (s *Primary) countFailure(f failureStreak, err error, wasUnreachable bool, now time.Time) failureStreak {
-	if wasUnreachable || !s.host.Peers.IsReachable(s.ReplicaNode()) {
+func (s *statusReporter) countFailure(f failureStreak, err error, wasUnreachable bool, now time.Time) failureStreak {
+	if wasUnreachable || !s.host.Peers.IsReachable(s.partner.ReplicaNode()) {
 		return failureStreak{}
 	}
 	if s.lastStopReason() == "" || f.count == 0 {
@@ -66,7 +66,7 @@ func (s *Primary) countFailure(f failureStreak, err error, wasUnreachable bool, 
 }
 
 // setFailing publishes why the resync keeps failing, so that callers waiting for it can give up.
-func (s *Primary) setFailing(reason string) {
+func (s *statusReporter) setFailing(reason string) {
 	s.guest.SetResyncFailure(reason)
 }
 
@@ -79,7 +79,7 @@ const (
 
 // watchCheckpoints raises an alarm while the replica is in sync but its newest checkpoint is long
 // overdue, or its first one is.
-func (s *Primary) watchCheckpoints(ctx context.Context, p *checkpoint.Protector) {
+func (s *statusReporter) watchCheckpoints(ctx context.Context, p *checkpoint.Protector) {
 	bootableSince := time.Now()
 	task.Every(ctx, checkpointWatchInterval, func() {
 		if now := s.guest.State(); !ReplicaStatus(now, true).IsBootable || now.Record().BorrowsCheckpoints() {
@@ -89,7 +89,8 @@ func (s *Primary) watchCheckpoints(ctx context.Context, p *checkpoint.Protector)
 			s.host.Alarms.RaiseOrClear(alarmCheckpoint, s.guest.Name(), true, text)
 			return
 		}
-		age, late := checkpointLateness(s.guest.State().ReplicationPhase() == state.Synced, p.LastCheckpoint().Time, s.interval(), time.Now())
+		interval := s.guest.Spec().Protection.CheckpointInterval()
+		age, late := checkpointLateness(s.guest.State().ReplicationPhase() == state.Synced, p.LastCheckpoint().Time, interval, time.Now())
 		s.host.Alarms.RaiseOrClear(alarmCheckpoint, s.guest.Name(), late,
 			fmt.Sprintf("the newest checkpoint of %s on %s was %s old: a failover would lose that much work",
 				s.guest.Name(), s.guest.DescribePartner(), age.Round(time.Second)))
@@ -150,8 +151,8 @@ func (w *rpoWatch) step(now time.Time, rpo, limit time.Duration) bool {
 
 // WatchRPO raises the rpo-exceeded alarm while the running guest's newest checkpoint is too old. A
 // guest without any checkpoint is covered by the unprotected alarm instead.
-func (s *Primary) WatchRPO(ctx context.Context) {
-	defer s.clearAlarms(alarmRPO)
+func (s *statusReporter) WatchRPO(ctx context.Context) {
+	defer s.host.clearAlarms(s.guest, alarmRPO)
 	var watch rpoWatch
 	for ctx.Err() == nil {
 		now, name := s.guest.State(), s.guest.Name()

@@ -111,7 +111,7 @@ func TestResyncAlarm(t *testing.T) {
 	if got := s.guest.State().ResyncFailure(); got != errDisk.Error() { // a migration aborts when it sees this failure
 		t.Errorf("the failure reason is %q", got)
 	}
-	s.clearAlarms(alarmResync)
+	s.host.clearAlarms(s.guest, alarmResync)
 	if len(d.ActiveAlarmKinds()) != 0 {
 		t.Errorf("after the alarm was cleared: %q", d.ActiveAlarmKinds())
 	}

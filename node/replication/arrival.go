@@ -16,7 +16,7 @@ import (
 // HoldArrival has Replicate continue a guest that Secondary.Promote has resumed with stopped CPUs. Nothing else may use m until
 // AwaitEndOfHold has returned.
 func (s *Primary) HoldArrival(ctx context.Context, m *state.Machine) {
-	s.beginAttempt(state.Connecting)
+	s.statusReporter.beginAttempt(state.Connecting)
 	s.Output.onCheckpointDropped()
 	s.beginHold(&guestHold{isArrival: true, unlock: func() {}, resume: func() {
 		var err error
@@ -62,13 +62,6 @@ func (s *Primary) awaitArrival() {
 func (s *Primary) onDisksInSync() {
 	s.releaseGuest()
 	s.awaitArrival()
-}
-
-// OnMemoryArrived shows the replica as synced after a post-copy migration, if it needs no checkpoints.
-func (s *Primary) OnMemoryArrived() {
-	if !s.guest.Spec().Protection.ResumesOnFailover() {
-		s.endFirstRound()
-	}
 }
 
 // storeResuming records that a guest is being resumed, and whether it then waits for its mirrors.

@@ -22,17 +22,17 @@ import (
 )
 
 // sendCurrentBootFiles calls SendBootFiles with the guest's current spec.
-func (s *Primary) sendCurrentBootFiles(ctx context.Context) error {
+func (s *partnerClient) sendCurrentBootFiles(ctx context.Context) error {
 	return s.SendBootFiles(ctx, s.guest.Spec())
 }
 
 // SendBootFiles sends the kernel, initrd and CD images of spec that the partner is missing. spec may
 // be a new spec that has not been stored yet.
-func (s *Primary) SendBootFiles(ctx context.Context, spec specs.Spec) error {
+func (s *partnerClient) SendBootFiles(ctx context.Context, spec specs.Spec) error {
 	return s.sendBootFilesTo(ctx, s.ReplicaNode(), spec)
 }
 
-func (s *Primary) sendBootFilesTo(ctx context.Context, node string, spec specs.Spec) error {
+func (s *partnerClient) sendBootFilesTo(ctx context.Context, node string, spec specs.Spec) error {
 	files, err := bootFiles(spec, s.guest.Layout)
 	if err != nil || len(files)+len(spec.CDROMs) == 0 { // offer even an empty list if there are CD drives: the partner deletes CD images that are not offered
 		return err

@@ -73,7 +73,7 @@ func (t *compatChecker) store(key compatKey, verdict records.QEMUCompatCheckResu
 // WatchPeerQEMUCompat periodically checks whether the partner could resume the running guest, until
 // ctx is canceled.
 func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
-	defer s.clearAlarms(alarmIncompatible)
+	defer s.host.clearAlarms(s.guest, alarmIncompatible)
 	s.guest.SetQEMUCompatCheckResult(model.Trial{State: model.TrialUnknown})
 	retry := minCompatRetryDelay
 	waitAfterResume(ctx, s.guest.State().Machine())
@@ -163,7 +163,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 			err = fmt.Errorf("test whether %s can resume the guest: %w", s.guest.DescribePartner(), err)
 		}
 	}()
-	if err := s.host.Peers.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec()); err != nil {
+	if err := s.host.Peers.Info(s.partnerClient.ReplicaNode()).CheckSupportsSpec(s.guest.Spec()); err != nil {
 		return verdict, err
 	}
 	record := s.guest.State().Record()
@@ -176,7 +176,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*vm.CompatCheckTimeout)
 	defer cancel()
-	conn, err := s.dial(ctx, records.PurposeCompatCheck, wire.Options{ReadTimeout: 2 * vm.CompatCheckTimeout, WriteTimeout: 10 * time.Second})
+	conn, err := s.partnerClient.dial(ctx, records.PurposeCompatCheck, wire.Options{ReadTimeout: 2 * vm.CompatCheckTimeout, WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return verdict, err
 	}

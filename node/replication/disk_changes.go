@@ -5,11 +5,11 @@ import (
 	"slices"
 	"time"
 
-	"vmctl/ha/wire"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/replication/ledger"
+	"vmctl/node/state"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
@@ -47,33 +47,12 @@ func (s *Primary) createReplicaDisks(ctx context.Context, sizes []records.DiskSi
 		}
 		sizes = append(slices.Clip(sizes), size)
 	}
-	return s.setReplicaDisks(ctx, sizes, newSpec, copied)
-}
-
-// setReplicaDisks gives an in-sync replica exactly the disks in sizes. spec names their pools. copied may name one that
-// CopyAddedDisk has copied.
-func (s *Primary) setReplicaDisks(ctx context.Context, sizes []records.DiskSize, spec specs.Spec, copied string) error {
-	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
-	defer cancel()
-	now := s.guest.State()
-	if err := syncRecords(ctx, s); err != nil {
-		return err
-	}
-	conn, err := s.dial(ctx, records.PurposeDisks, wire.Options{})
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	_, err = openStream(ctx, conn, records.OpenReplicaRequest{
-		Seat: now.Seat(), Epoch: now.Epoch(), Disks: sizes, Grow: true, InSync: true, Copied: copied,
-		Spec: now.Record().Revision(), Pools: s.replicaPoolsOf(spec),
-	})
-	return err
+	return s.partnerClient.setReplicaDisks(ctx, sizes, newSpec, copied)
 }
 
 // storeHardware stores a spec, apart from its protection, which must change together with the lease record.
-func (s *Primary) storeHardware(spec specs.Spec) error {
-	return s.guest.UpdateRecord(func(r *records.Guest) {
+func storeHardware(g *state.Guest, spec specs.Spec) error {
+	return g.UpdateRecord(func(r *records.Guest) {
 		spec.Protection = r.Spec.Protection
 		r.Spec = spec
 		r.Pending, _ = r.Pending.After(spec, spec) // a disk that was pending exists now
@@ -83,7 +62,7 @@ func (s *Primary) storeHardware(spec specs.Spec) error {
 // ChangeStoppedDisks prepares the replica of a stopped guest for newSpec, which adds or removes a disk. It marks the replica
 // outdated unless that can stay in sync, in which case it also stores the spec. The caller must hold the guest's step lock.
 func (s *Primary) ChangeStoppedDisks(ctx context.Context, newSpec specs.Spec) error {
-	if s.hasPartnerAddedDisks(newSpec) && s.mayKeepInSync(ctx) && s.checkImagesUnedited(ctx) == nil {
+	if s.hasPartnerAddedDisks(newSpec) && s.mayKeepInSync(ctx) && s.localImages.checkImagesUnedited(ctx) == nil {
 		err := s.changeStoppedDisksInSync(ctx, newSpec)
 		if err == nil {
 			return nil
@@ -100,13 +79,13 @@ func (s *Primary) TrimStoppedReplica(ctx context.Context) error {
 	if !now.IsStoppedAndIdle() || !s.mayKeepInSync(ctx) { // the next link gives the replica its disks
 		return nil
 	}
-	s.awaitFirstContact(ctx)
+	s.partnerClient.awaitFirstContact(ctx)
 	if spec := now.Record().Spec; s.mayKeepStoppedInSync(ctx) {
-		if sizes, err := s.imageSizes(ctx, spec.LocalDisks()); err == nil && s.setReplicaDisks(ctx, sizes, spec, "") == nil {
+		if sizes, err := s.localImages.imageSizes(ctx, spec.LocalDisks()); err == nil && s.partnerClient.setReplicaDisks(ctx, sizes, spec, "") == nil {
 			return nil
 		}
 	}
-	if s.CheckImagesReadable(ctx) != nil { // the replica may be the only usable copy
+	if s.localImages.CheckImagesReadable(ctx) != nil { // the replica may be the only usable copy
 		return nil
 	}
 	return s.guest.OutdatePeerReplica(ctx, s.host.Runner.Core)
@@ -115,7 +94,7 @@ func (s *Primary) TrimStoppedReplica(ctx context.Context) error {
 func (s *Primary) changeStoppedDisksInSync(ctx context.Context, newSpec specs.Spec) error {
 	oldSpec := s.guest.Spec()
 	removed := addedDisks(newSpec, oldSpec)
-	sizes, err := s.imageSizes(ctx, slices.DeleteFunc(oldSpec.LocalDisks(), func(d specs.Disk) bool { return slices.Contains(removed, d) }))
+	sizes, err := s.localImages.imageSizes(ctx, slices.DeleteFunc(oldSpec.LocalDisks(), func(d specs.Disk) bool { return slices.Contains(removed, d) }))
 	if err != nil {
 		return err
 	}
@@ -126,16 +105,16 @@ func (s *Primary) changeStoppedDisksInSync(ctx context.Context, newSpec specs.Sp
 		return err
 	}
 	if len(removed) == 0 {
-		if err = s.storeHardware(newSpec); err == nil {
+		if err = storeHardware(s.guest, newSpec); err == nil {
 			s.trackCopiedDisk(ctx, nil)
 		}
 		return err
 	}
 	forgetOtherDisks(s.guest.Ledger(), sizes)
-	if err := s.storeHardware(newSpec); err != nil {
+	if err := storeHardware(s.guest, newSpec); err != nil {
 		return err
 	}
-	return s.setReplicaDisks(ctx, sizes, newSpec, "")
+	return s.partnerClient.setReplicaDisks(ctx, sizes, newSpec, "")
 }
 
 // forgetOtherDisks keeps a ledger from taking the deletion of a removed disk's image for a change outside vmctl.

@@ -29,15 +29,15 @@ var errOwnDiskFailed = errors.New("a disk of the guest has failed on its owner, 
 
 // awaitHealthyDisks waits while the guest's own disks have failed or hang. A failed disk also breaks
 // replication, but the replica is then the good copy: it must be neither marked outdated nor resynced.
-func (s *Primary) awaitHealthyDisks(ctx context.Context) error {
-	return s.guest.Await(ctx, func(now *state.State) bool {
+func awaitHealthyDisks(ctx context.Context, g *state.Guest) error {
+	return g.Await(ctx, func(now *state.State) bool {
 		return now.DiskHealth() == state.DiskHealth{} && now.LocalState().DiskFailure == ""
 	})
 }
 
 // abortResyncOnDiskFailure ends the link if the guest's own disk fails before the replica is in sync.
-func (s *Primary) abortResyncOnDiskFailure(ctx context.Context, endLink func(error)) {
-	if s.guest.Await(ctx, func(now *state.State) bool {
+func abortResyncOnDiskFailure(ctx context.Context, g *state.Guest, endLink func(error)) {
+	if g.Await(ctx, func(now *state.State) bool {
 		return now.DiskHealth().Failure != "" && now.ReplicationPhase() != state.Synced
 	}) == nil {
 		endLink(errOwnDiskFailed)
@@ -46,14 +46,14 @@ func (s *Primary) abortResyncOnDiskFailure(ctx context.Context, endLink func(err
 
 // storeReadError stores a disk failure, and returns true, if the resync of an eligible replica has ended because the guest's own disk
 // cannot be read. That replica is then the good copy.
-func (s *Primary) storeReadError(linkErr error) bool {
-	return errors.Is(linkErr, mirror.ErrUnreadable) && s.guest.StoreDiskFailure(events.JoinLines(linkErr.Error())) == nil
+func storeReadError(g *state.Guest, linkErr error) bool {
+	return errors.Is(linkErr, mirror.ErrUnreadable) && g.StoreDiskFailure(events.JoinLines(linkErr.Error())) == nil
 }
 
 // FindFailedFlush describes a disk that QEMU cannot flush, or returns "". QEMU reports a flush that found no space
 // like a write that did. But Linux drops the pages of a failed flush, so only the write can be repeated.
-func (s *Primary) FindFailedFlush(ctx context.Context, m *state.Machine) (failure string, err error) {
-	tracker := s.diskTracking(m)
+func (s *localImages) FindFailedFlush(ctx context.Context, m *state.Machine) (failure string, err error) {
+	tracker := diskTracking(s.guest, m)
 	err = tracker.WithCachedImages(ctx, func(disk, export string) error {
 		client, err := nbd.Dial(ctx, tracker.NBDSocket, export)
 		if err != nil {
@@ -95,43 +95,7 @@ func (s *Primary) dropUntrustedPageCache() {
 // replicaCheckTimeout limits the test of a replica's storage before a failover to it.
 const replicaCheckTimeout = 4 * time.Second
 
-// CheckReplicaWorks asks the partner whether it could run the guest from its replica now. The cause of a
-// local disk failure, such as a file server, may have hit the replica too.
-func (s *Primary) CheckReplicaWorks(ctx context.Context) error {
-	if !s.host.Peers.IsReachable(s.ReplicaNode()) {
-		return fmt.Errorf("%s is unreachable", s.guest.DescribePartner())
-	}
-	if !s.host.Peers.Info(s.ReplicaNode()).ChecksReplicas {
-		return nil
-	}
-	err := s.callReplicaCheck(ctx, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch()})
-	if err != nil && s.guest.Spec().HasSharedDisks() {
-		return fmt.Errorf("node %s cannot use its disks: %w", s.ReplicaNode(), err)
-	}
-	if err != nil {
-		return fmt.Errorf("its replica on node %s is not usable: %w", s.ReplicaNode(), err)
-	}
-	return nil
-}
-
-func (s *Primary) callReplicaCheck(ctx context.Context, request records.ReplicaCheckRequest) error {
-	_, err := s.askReplica(ctx, request)
-	return err
-}
-
-func (s *Primary) askReplica(ctx context.Context, request records.ReplicaCheckRequest) (answer records.ReplicaCheckResponse, _ error) {
-	timeout := replicaCheckTimeout + time.Second
-	conn, err := s.dial(ctx, records.PurposeReplicaCheck, wire.Options{ReadTimeout: timeout, WriteTimeout: timeout})
-	if err != nil {
-		return answer, err
-	}
-	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	err = transport.Call(conn, request, &answer)
-	return answer, err
-}
-
-// serveReplicaCheck answers Primary.CheckReplicaWorks, DropStoppedCheckpoint and awaitCleanReplica.
+// serveReplicaCheck answers partnerClient.CheckReplicaWorks, DropStoppedCheckpoint and awaitCleanReplica.
 func (h *Service) serveReplicaCheck(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(replicaCheckTimeout, replicaCheckTimeout)
 	ctx, cancel := context.WithTimeout(ctx, replicaCheckTimeout)

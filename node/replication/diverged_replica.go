@@ -82,7 +82,7 @@ func markOwnerAltered(dir string) error {
 const alterationTimeout = 10 * time.Second
 
 // findAlteration returns the last alteration, which may be an edit that no start or resync has noticed yet.
-func (s *Primary) findAlteration(ctx context.Context) (uint64, error) {
+func (s *localImages) findAlteration(ctx context.Context) (uint64, error) {
 	ctx, cancel := context.WithTimeout(ctx, alterationTimeout)
 	defer cancel()
 	return disk.WithinDeadline(ctx, "the images of "+s.guest.Name(), func() (uint64, error) {
@@ -94,7 +94,7 @@ func (s *Primary) findAlteration(ctx context.Context) (uint64, error) {
 }
 
 // AnnounceAlteration precedes a change of pair, after which no resync would tell the present partner of an alteration.
-func (s *Primary) AnnounceAlteration(ctx context.Context) error {
+func (s *localImages) AnnounceAlteration(ctx context.Context) error {
 	if s.guest.State().Record().OwnProtection().Level == specs.ProtectNone {
 		return nil
 	}

@@ -106,7 +106,7 @@ func (s *Standby) wantedGeneration() standbyGeneration {
 }
 
 // PrepareStandbyForSwitchover has the partner restart its standby with the guest's present ID, while the guest still runs.
-func (s *Primary) PrepareStandbyForSwitchover(ctx context.Context) {
+func (s *partnerClient) PrepareStandbyForSwitchover(ctx context.Context) {
 	now := s.guest.State()
 	if !failoverRenewsGenerationID(now.Record()) || now.Record().Spec.NoStandbyReason() != "" {
 		return
@@ -118,7 +118,7 @@ func (s *Primary) PrepareStandbyForSwitchover(ctx context.Context) {
 	}
 }
 
-// expectSwitchover answers Primary.PrepareStandbyForSwitchover.
+// expectSwitchover answers partnerClient.PrepareStandbyForSwitchover.
 func (s *Standby) expectSwitchover(ctx context.Context) error {
 	s.switchoverAnnouncedAt.Store(new(time.Now()))
 	for !s.hasPresentGenerationID.Load() {

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/ha/wire"
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
@@ -41,15 +40,7 @@ func (s *Primary) growUnmirrored(ctx context.Context, m *state.Machine, i int, s
 	if err := m.GrowDisk(ctx, i, s.guest.DiskFile(s.guest.Spec().Disks[i]), size); err != nil {
 		return err
 	}
-	return s.RecordDiskSize(i, size)
-}
-
-// RecordDiskSize stores the size of a disk in the spec. It does nothing for a path= disk.
-func (s *Primary) RecordDiskSize(diskIndex int, size int64) error {
-	if spec := s.guest.Spec(); spec.Disks[diskIndex].Path != "" || int64(spec.Disks[diskIndex].Size) == size {
-		return nil
-	}
-	return s.guest.UpdateRecord(func(r *records.Guest) { r.Spec = r.Spec.WithDiskSize(diskIndex, size) })
+	return s.localImages.RecordDiskSize(i, size)
 }
 
 // reconcileDiskSizes makes the spec and the disks of a running guest agree on their sizes. They can
@@ -66,7 +57,7 @@ func (s *Primary) reconcileDiskSizes(ctx context.Context, m *state.Machine) {
 		}
 		return
 	}
-	if s.guest.State().Protector() != nil && !slices.Equal(s.disks, s.localSizes(sizes)) {
+	if s.guest.State().Protector() != nil && !slices.Equal(s.disks, localSizes(s.guest, sizes)) {
 		// A previous agent died in the middle of a resize. Replication was set up from the old disk
 		// sizes that it had stored, so close it and start anew.
 		s.CloseProtector()
@@ -80,7 +71,7 @@ func (s *Primary) reconcileDiskSizes(ctx context.Context, m *state.Machine) {
 		case specSize > actualSize:
 			err = s.growUnmirrored(timeoutCtx, m, i, specSize)
 		default:
-			err = s.RecordDiskSize(i, actualSize)
+			err = s.localImages.RecordDiskSize(i, actualSize)
 		}
 		text := fmt.Sprintf("disk %s of %s has %d bytes, but its spec says %d", d.Name, spec.Name, actualSize, specSize)
 		if err != nil {
@@ -89,59 +80,6 @@ func (s *Primary) reconcileDiskSizes(ctx context.Context, m *state.Machine) {
 		}
 		s.host.Journal.Record(events.Info, "disk-resized", spec.Name, text+"; vmctl uses the larger size")
 	}
-}
-
-// queryDiskSizes returns the virtual sizes of a running machine's disks.
-func queryDiskSizes(ctx context.Context, m *state.Machine) ([]records.DiskSize, error) {
-	bytes, err := m.DiskSizes(ctx)
-	if err != nil {
-		return nil, err
-	}
-	sizes := make([]records.DiskSize, len(bytes))
-	for i, d := range m.Spec().Disks {
-		sizes[i] = records.DiskSize{Name: d.Name, Size: bytes[i]}
-	}
-	return sizes, nil
-}
-
-// DiskSizes returns the virtual sizes of the guest's disks, whether or not the guest is running.
-func (s *Primary) DiskSizes(ctx context.Context) ([]records.DiskSize, error) {
-	ctx, cancel := context.WithTimeout(ctx, resizeTimeout)
-	defer cancel()
-	if m := s.guest.State().Machine(); m != nil {
-		return queryDiskSizes(ctx, m)
-	}
-	return s.imageSizes(ctx, s.guest.Spec().Disks)
-}
-
-// imageSizes returns the sizes of disks of a stopped guest.
-func (s *Primary) imageSizes(ctx context.Context, disks []specs.Disk) (sizes []records.DiskSize, _ error) {
-	ctx, cancel := context.WithTimeout(ctx, resizeTimeout)
-	defer cancel()
-	for _, d := range disks {
-		info, err := s.host.Runner.InspectDisk(ctx, s.guest, d)
-		if err != nil {
-			return nil, err
-		}
-		sizes = append(sizes, records.DiskSize{Name: d.Name, Size: info.VirtualSize})
-	}
-	return sizes, nil
-}
-
-// GrowReplica asks the partner to enlarge the replica's disks to sizes.
-func (s *Primary) GrowReplica(ctx context.Context, sizes []records.DiskSize) error {
-	if !s.host.Peers.Info(s.ReplicaNode()).GrowsReplicas {
-		return fmt.Errorf("%s runs an older version that cannot do this", s.guest.DescribePartner())
-	}
-	conn, err := s.dial(ctx, records.PurposeDisks, wire.Options{ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second})
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	_, err = openStream(ctx, conn, records.OpenReplicaRequest{
-		Seat: s.guest.State().Seat(), Epoch: s.guest.State().Epoch(), Disks: s.localSizes(sizes), Grow: true,
-	})
-	return err
 }
 
 // isGrowth reports whether request names the existing replica and only enlarges its disks.

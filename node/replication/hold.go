@@ -30,8 +30,6 @@ const (
 	changeHoldLimit = 5 * time.Second
 	// prepareTimeout limits the requests to the partner before a hold.
 	prepareTimeout = 3 * time.Second
-	// firstContactWait is how long a new agent waits for its partner. Its lease may have come from the third vote.
-	firstContactWait = time.Second
 	// minRateSample is how long a resync runs before its remaining time is estimated.
 	minRateSample = time.Second
 )
@@ -144,11 +142,11 @@ func (s *Primary) mayKeepInSync(ctx context.Context) bool {
 func (s *Primary) fallBackToBoot(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
 	defer cancel()
-	partner, epoch := s.ReplicaNode(), s.guest.State().Epoch()
+	partner, epoch := s.partnerClient.ReplicaNode(), s.guest.State().Epoch()
 	if !s.host.Peers.IsReachable(partner) {
 		return fmt.Errorf("node %s is unreachable", partner)
 	}
-	if err := syncRecords(ctx, s); err != nil {
+	if err := s.partnerClient.syncRecords(ctx); err != nil {
 		return err
 	}
 	errOlderRelease := fmt.Errorf("node %s runs an older release", partner)
@@ -158,7 +156,7 @@ func (s *Primary) fallBackToBoot(ctx context.Context) error {
 	if err := s.Output.ruleOutFastFailover(ctx, epoch); err != nil {
 		return err
 	}
-	counter, err := replica.OpenSequenceCounter(s.sequenceCounterPath())
+	counter, err := replica.OpenSequenceCounter(sequenceCounterPath(s.guest))
 	if err != nil {
 		return err
 	}
@@ -166,7 +164,7 @@ func (s *Primary) fallBackToBoot(ctx context.Context) error {
 	if request.DropsUpTo, err = counter.Next(0); err != nil {
 		return err
 	}
-	if answer, err := s.askReplica(ctx, request); err != nil {
+	if answer, err := s.partnerClient.askReplica(ctx, request); err != nil {
 		return err
 	} else if !answer.IsBootable {
 		return errOlderRelease
@@ -181,7 +179,7 @@ func (s *Primary) PrepareHeldBoot(ctx context.Context) bool {
 	if s.guest.State().LocalState().Restore != nil || !s.mayKeepInSync(ctx) {
 		return false
 	}
-	s.awaitFirstContact(ctx)
+	s.partnerClient.awaitFirstContact(ctx)
 	err := s.fallBackToBoot(ctx)
 	if err != nil {
 		s.guest.Log.Info("the guest boots with an outdated replica", "reason", err)
@@ -189,15 +187,9 @@ func (s *Primary) PrepareHeldBoot(ctx context.Context) bool {
 	return err == nil
 }
 
-func (s *Primary) awaitFirstContact(ctx context.Context) {
-	for until := time.Now().Add(firstContactWait); s.host.Peers.LastSeen(s.ReplicaNode()).IsZero() && time.Now().Before(until) && ctx.Err() == nil; {
-		wait.Sleep(ctx, gatePollInterval)
-	}
-}
-
 // HoldBoot has Replicate continue the CPUs of a new QEMU. Nothing else may use m until AwaitEndOfHold has returned.
 func (s *Primary) HoldBoot(ctx context.Context, m *state.Machine) {
-	s.beginAttempt(state.Connecting)
+	s.statusReporter.beginAttempt(state.Connecting)
 	s.beginHold(&guestHold{isBoot: true, deadline: time.Now().Add(bootHoldLimit), unlock: func() {}, resume: func() {
 		if err := m.ResumeCPUs(ctx); err != nil && ctx.Err() == nil {
 			s.guest.Log.Error("cannot start the guest's CPUs", "error", err)
@@ -216,7 +208,7 @@ func (s *Primary) replicateDisksOnly(ctx context.Context) bool {
 		return false
 	}
 	p.EndCheckpoints()
-	s.beginAttempt(state.Resync)
+	s.statusReporter.beginAttempt(state.Resync)
 	err := s.fallBackToBoot(ctx)
 	if err != nil {
 		s.guest.Log.Info("the replica is outdated during a change of the guest", "reason", err)

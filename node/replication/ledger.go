@@ -16,8 +16,8 @@ import (
 	"vmctl/vm/specs"
 )
 
-func (s *Primary) diskTracking(m *state.Machine) *vm.DiskWriteTracker {
-	return m.DiskWriteTracker(run.ActivityLogSocket(s.guest.Layout), run.NBDExportSocket(s.guest.Layout))
+func diskTracking(g *state.Guest, m *state.Machine) *vm.DiskWriteTracker {
+	return m.DiskWriteTracker(run.ActivityLogSocket(g.Layout), run.NBDExportSocket(g.Layout))
 }
 
 // RecordQEMUExit records in the disk ledger whether the guest's QEMU exited cleanly. Call it after
@@ -53,9 +53,9 @@ func (s *Primary) RecordUnobservedQEMUExit() {
 // storePromotion durably records in the ledger that the local disks are no longer a replica. Only
 // an unprotected guest that was migrated here needs this call, because replication saves the ledger
 // of a protected guest.
-func (s *Primary) storePromotion() {
-	if err := s.guest.Ledger().PersistReplicaPromotion(); err != nil {
-		s.guest.Log.Error("cannot store the disk ledger", "error", err)
+func storePromotion(g *state.Guest) {
+	if err := g.Ledger().PersistReplicaPromotion(); err != nil {
+		g.Log.Error("cannot store the disk ledger", "error", err)
 	}
 }
 
@@ -65,9 +65,9 @@ func (s *Primary) endRun(clean bool) {
 	}
 }
 
-func (s *Primary) markLedgerVerified() {
-	if err := s.guest.Ledger().MarkReplicaVerified(); err != nil {
-		s.guest.Log.Error("cannot store the disk ledger", "error", err)
+func markLedgerVerified(g *state.Guest) {
+	if err := g.Ledger().MarkReplicaVerified(); err != nil {
+		g.Log.Error("cannot store the disk ledger", "error", err)
 	}
 }
 
@@ -80,7 +80,7 @@ func (s *Primary) markLedgerVerified() {
 // incremental snapshot. With restart, it must do so for a guest with a TPM, whose last change then
 // reaches the replica through the disk mirror.
 func (s *Primary) delayExit(ctx context.Context, m *state.Machine) {
-	wait := s.level() == specs.ProtectNone && len(s.guest.Ledger().TrackedSnapshotIDs()) > 0 || s.level() == specs.ProtectRestart && s.guest.Spec().HasTPM()
+	wait := mirroredLevel(s.guest) == specs.ProtectNone && len(s.guest.Ledger().TrackedSnapshotIDs()) > 0 || mirroredLevel(s.guest) == specs.ProtectRestart && s.guest.Spec().HasTPM()
 	if wait == s.exitDelayed.Load() && !m.StartedByPreviousAgent {
 		return
 	}
@@ -112,7 +112,7 @@ func (s *Primary) finishShutdown(ctx context.Context, m *state.Machine) {
 	s.Capturer.pauseMu.Lock()
 	defer s.Capturer.pauseMu.Unlock()
 	if s.guest.State().Protector() == nil {
-		err := checkpoint.MoveDirtyBitmapsToLedger(ctx, s.diskTracking(m), s.guest.Ledger())
+		err := checkpoint.MoveDirtyBitmapsToLedger(ctx, diskTracking(s.guest, m), s.guest.Ledger())
 		if s.guest.Ledger().SetAllWritesRecorded(err == nil); err != nil {
 			s.guest.Log.Warn("the next snapshot reads the disks completely", "error", err)
 		}
@@ -131,8 +131,8 @@ func (s *Primary) hasShutDown(ctx context.Context, m *state.Machine) bool {
 // be taken. If the guest is running, the caller must hold pauseMu.
 func (s *SnapshotCapturer) trackChanges(ctx context.Context, m *state.Machine, opts CaptureOptions) {
 	diskLedger := s.guest.Ledger()
-	if m != nil && s.guest.State().Protector() == nil && s.primary.level() == specs.ProtectNone {
-		if err := checkpoint.MoveDirtyBitmapsToLedger(ctx, s.primary.diskTracking(m), diskLedger); err != nil {
+	if m != nil && s.guest.State().Protector() == nil && mirroredLevel(s.guest) == specs.ProtectNone {
+		if err := checkpoint.MoveDirtyBitmapsToLedger(ctx, diskTracking(s.guest, m), diskLedger); err != nil {
 			s.guest.Log.Info("the changed blocks since this snapshot are not stored", "error", err)
 			return
 		}
@@ -159,7 +159,7 @@ func (i *SnapshotCapture) changedExtentsFromLedger(ctx context.Context, diskInde
 	}
 	var recent ledger.ChunksByDisk
 	if i.machine != nil { // read QEMU's dirty bitmaps first: bits can move from them into the ledger at any time
-		t := i.capturer.primary.diskTracking(i.machine)
+		t := diskTracking(i.capturer.guest, i.machine)
 		t.Disks = slices.DeleteFunc(t.Disks, func(d vm.BlockDevice) bool { return d.Name != name })
 		var err error
 		if recent, err = checkpoint.ReadDirtyBitmaps(ctx, t, "snapshot"); err != nil || len(recent) == 0 {

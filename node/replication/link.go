@@ -15,39 +15,8 @@ import (
 	"vmctl/node/replication/mirror"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/node/transport"
 	"vmctl/vm"
 )
-
-// openStream asks the partner to open its replica for a replication stream on conn, and returns the
-// answer. Canceling ctx aborts the request, but does not affect conn after openStream has returned.
-// On error conn is closed.
-func openStream(ctx context.Context, conn *wire.Conn, request records.OpenReplicaRequest) (answer records.OpenReplicaResponse, err error) {
-	stop := context.AfterFunc(ctx, func() { conn.Close() })
-	err = transport.Call(conn, request, &answer)
-	if !stop() || err != nil {
-		conn.Close()
-		return answer, errors.Join(err, ctx.Err())
-	}
-	return answer, nil
-}
-
-// syncRecords synchronizes the guest records with the partner. It fails if the partner does not support
-// every field of the guest's spec, because such a partner must not get a replica.
-func syncRecords(ctx context.Context, s *Primary) error {
-	if now := s.guest.State(); now.UnlistedTakeover() != nil { // the former owner needs it before its disks become the replica
-		if err := s.guest.UpdateRecord(func(*records.Guest) {}); err != nil {
-			return err
-		}
-	}
-	if err := s.host.Peers.SyncWith(ctx, s.ReplicaNode()); err != nil {
-		return err
-	}
-	if err := s.host.Guests.CheckPartner(s.guest.ID, s.ReplicaNode()); err != nil {
-		return err
-	}
-	return s.host.Peers.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec())
-}
 
 // errBetterPath ends a replication link on purpose, so that the next link uses a better network path.
 var errBetterPath = errors.New("replication changes to a preferred network path")
@@ -60,7 +29,7 @@ func (s *Primary) watchForBetterPath(ctx context.Context, remote *atomic.Pointer
 	task.Every(ctx, pathCheckInterval, func() {
 		now := s.guest.State()
 		migrating := now.Record().Migration != nil || now.MigrationThrottle() != nil || now.LocalState().SwitchoverEpoch == now.Epoch() || now.InPlannedStop()
-		if addr := remote.Load(); addr != nil && !migrating && s.host.Peers.HasBetterPath(s.ReplicaNode(), *addr) {
+		if addr := remote.Load(); addr != nil && !migrating && s.host.Peers.HasBetterPath(s.partnerClient.ReplicaNode(), *addr) {
 			endLink(errBetterPath)
 		}
 	})
@@ -69,17 +38,12 @@ func (s *Primary) watchForBetterPath(ctx context.Context, remote *atomic.Pointer
 // leavePath prepares for a new link after errBetterPath. The short resync is planned, so it is
 // reported like the one after a guest's start, without a warning.
 func (s *Primary) leavePath(ctx context.Context, m *state.Machine) {
-	s.beginAttempt(state.Connecting)
+	s.statusReporter.beginAttempt(state.Connecting)
 	if err := s.markOutdated(ctx); err != nil {
 		s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 	}
 	s.Output.onReplicaOutdated(m.Epoch)
 	s.host.Journal.Record(events.Info, "path-changed", s.guest.Name(), "replication of "+s.guest.Name()+" changes to a preferred network path")
-}
-
-// dial opens a connection to the guest's replica node.
-func (s *Primary) dial(ctx context.Context, purpose string, opts wire.Options) (*wire.Conn, error) {
-	return s.host.Peers.DialBulk(ctx, s.ReplicaNode(), purpose, s.guest.ID, opts)
 }
 
 // replicateOnce connects to the partner and replicates until the connection is lost. mustBeEqual is set for the first link after
@@ -91,9 +55,9 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 	s.keptInSync.Store(hold != nil || mustBeEqual)
 	defer task.Start(ctx, func(ctx context.Context) { s.expireHold(ctx, p, fail) })()
 	if hold == nil {
-		s.beginAttempt(state.Connecting)
+		s.statusReporter.beginAttempt(state.Connecting)
 	}
-	if err := syncRecords(ctx, s); err != nil {
+	if err := s.partnerClient.syncRecords(ctx); err != nil {
 		return err
 	}
 	// Send the boot files (kernel, initrd and CD images) in parallel with the disk resync. The
@@ -104,13 +68,13 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 	bootFilesSent := make(chan struct{})
 	defer task.Start(ctx, func(ctx context.Context) {
 		defer close(bootFilesSent)
-		if err := s.sendCurrentBootFiles(ctx); err != nil {
+		if err := s.partnerClient.sendCurrentBootFiles(ctx); err != nil {
 			fail(err)
 		}
 	})()
 	var remote atomic.Pointer[net.Addr]
 	defer task.Start(ctx, func(ctx context.Context) { s.watchForBetterPath(ctx, &remote, fail) })()
-	defer task.Start(ctx, func(ctx context.Context) { s.abortResyncOnDiskFailure(ctx, fail) })()
+	defer task.Start(ctx, func(ctx context.Context) { abortResyncOnDiskFailure(ctx, s.guest, fail) })()
 	dial := func(purpose string) checkpoint.DialFunc {
 		return func(ctx context.Context) (checkpoint.Stream, mirror.ReplicaInfo, error) {
 			if purpose == records.PurposeCheckpoint || hold == nil && !mustBeEqual && !p.HasCheckpoints() || hold != nil && hold.isBoot {
@@ -127,7 +91,7 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 			return conn, info, nil
 		}
 	}
-	s.beginAttempt(state.Resync)
+	s.statusReporter.beginAttempt(state.Resync)
 	var roundsErr error
 	stopRounds := task.Start(ctx, func(ctx context.Context) {
 		if roundsErr = s.serveMigrations(ctx, m, p, dial(records.PurposeCheckpoint)); roundsErr != nil {
@@ -146,13 +110,13 @@ func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkp
 
 // openReplication opens one stream to the partner's replica.
 func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose string, mustBeEqual bool) (*wire.Conn, mirror.ReplicaInfo, error) {
-	conn, err := s.dial(ctx, purpose, wire.Options{WriteTimeout: 10 * time.Second})
+	conn, err := s.partnerClient.dial(ctx, purpose, wire.Options{WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err
 	}
 	now, isHeld := s.guest.State(), s.IsHoldingGuest()
 	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
-		Seat: now.Seat(), Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools(),
+		Seat: now.Seat(), Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.partnerClient.replicaPools(),
 		InSync: isHeld || mustBeEqual, Alteration: s.guest.Ledger().LastAlteration(),
 	})
 	if err != nil {
@@ -163,21 +127,14 @@ func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose
 	return conn, info, nil
 }
 
-func replicaInfoFrom(answer records.OpenReplicaResponse) mirror.ReplicaInfo {
-	return mirror.ReplicaInfo{
-		Replica: answer.Replica, SupportsHold: answer.RetainsOldData,
-		SupportsHoles: answer.Holes, SupportsFlush: answer.Flushes, Ledger: answer.Ledger,
-	}
-}
-
 // onSynced is called when a resync has completed. It marks the replica as in sync.
 func (s *Primary) onSynced(ctx context.Context) error {
-	if !s.WithholdsFailover(s.guest.State().Record()) {
+	if !s.partnerClient.WithholdsFailover(s.guest.State().Record()) {
 		if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
 			return err
 		}
 	}
-	s.setStopReason("")
+	s.statusReporter.setStopReason("")
 	if s.guest.State().LocalState().PostCopy == nil { // otherwise the guest could not be switched over; see OnMemoryArrived
 		s.guest.MarkReplicaSynced()
 	}
@@ -189,7 +146,7 @@ func (s *Primary) onSynced(ctx context.Context) error {
 	if protector != nil {
 		text += ": " + resyncText(protector.MirrorState())
 		if protector.MirrorState().Full {
-			s.markLedgerVerified()
+			markLedgerVerified(s.guest)
 		}
 	}
 	s.guest.StoreReplicatedSizes(ctx)
@@ -200,7 +157,7 @@ func (s *Primary) onSynced(ctx context.Context) error {
 // markBootable enables a failover to a replica whose disks are in sync, while the guest's memory is still being copied.
 func (s *Primary) markBootable(ctx context.Context) (marked bool, _ error) {
 	now := s.guest.State()
-	if !mayBootBeforeCheckpoint(now) && !s.keptInSync.Load() || s.WithholdsFailover(now.Record()) {
+	if !mayBootBeforeCheckpoint(now) && !s.keptInSync.Load() || s.partnerClient.WithholdsFailover(now.Record()) {
 		return false, nil
 	}
 	if now.ResyncFailure() != "" { // a link that keeps failing would clear and raise the alarms each time
@@ -214,6 +171,6 @@ func (s *Primary) markBootable(ctx context.Context) (marked bool, _ error) {
 		until = "the switchover"
 	}
 	s.host.Journal.Record(events.Info, "replica-bootable", s.guest.Name(),
-		fmt.Sprintf("the disks of %s are in sync on node %s; until %s, a failover boots the guest", s.guest.Name(), s.ReplicaNode(), until))
+		fmt.Sprintf("the disks of %s are in sync on node %s; until %s, a failover boots the guest", s.guest.Name(), s.partnerClient.ReplicaNode(), until))
 	return true, nil
 }

@@ -3,8 +3,6 @@ package replication
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -16,7 +14,6 @@ import (
 	"vmctl/node/replication/ledger"
 	"vmctl/node/replication/mirror"
 	"vmctl/node/task"
-	"vmctl/vm/nbd"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
@@ -29,12 +26,12 @@ const offlineStallTimeout = 10 * time.Second
 // returns nil, and one that is in sync stays so throughout if it can. The caller must prevent the guest from starting and
 // its disks from changing in the meantime.
 func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.State)) error {
-	sizes, err := s.imageSizes(ctx, s.guest.Spec().LocalDisks())
+	sizes, err := s.localImages.imageSizes(ctx, s.guest.Spec().LocalDisks())
 	if err != nil { // the replica may be the only usable copy, so it stays as it is
 		return err
 	}
 	if s.mayKeepStoppedInSync(ctx) {
-		if err = s.resyncStopped(ctx, sizes, true, progress); err == nil || ctx.Err() != nil || s.storeReadError(err) {
+		if err = s.resyncStopped(ctx, sizes, true, progress); err == nil || ctx.Err() != nil || storeReadError(s.guest, err) {
 			return err
 		}
 		s.guest.Log.Info("the replica is outdated during its resync", "reason", err)
@@ -48,7 +45,7 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 
 // mayKeepStoppedInSync is mayKeepInSync for a stopped guest. If it returns true, the partner has dropped its checkpoint.
 func (s *Primary) mayKeepStoppedInSync(ctx context.Context) bool {
-	return s.guest.State().LocalState().Restore == nil && s.mayKeepInSync(ctx) && s.checkImagesUnedited(ctx) == nil && s.fallBackToBoot(ctx) == nil
+	return s.guest.State().LocalState().Restore == nil && s.mayKeepInSync(ctx) && s.localImages.checkImagesUnedited(ctx) == nil && s.fallBackToBoot(ctx) == nil
 }
 
 // resyncStopped does the work of ResyncStoppedGuest. If isEligible is set, the replica is not outdated, and is resynced like
@@ -64,33 +61,19 @@ func (s *Primary) resyncStopped(ctx context.Context, sizes []records.DiskSize, i
 	if len(sizes) == 0 {
 		err = s.connectOffline(ctx, nil, isEligible, nil)
 	} else if err = s.copyDisks(ctx, sizes, isEligible, progress); err == nil {
-		if !s.awaitCleanReplica(ctx) && s.guest.State().Record().Migration != nil { // the destination may have lost power
+		if !s.partnerClient.awaitCleanReplica(ctx) && s.guest.State().Record().Migration != nil { // the destination may have lost power
 			if err := s.copyDisks(ctx, sizes, isEligible, progress); err != nil {
 				return err
 			}
-			s.awaitCleanReplica(ctx)
+			s.partnerClient.awaitCleanReplica(ctx)
 		}
-		err = s.checkImagesUnedited(ctx)
+		err = s.localImages.checkImagesUnedited(ctx)
 	}
 	if err != nil {
 		return err
 	}
 	s.guest.StoreReplicatedSizes(ctx)
 	return s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core)
-}
-
-// awaitCleanReplica waits until the partner has marked its replica clean. If it took the guest over before that and
-// lost power, it could not vouch for all writes, and this node would keep its disks as diverged. That is all that a
-// failure here risks.
-func (s *Primary) awaitCleanReplica(ctx context.Context) (ok bool) {
-	if !s.host.Peers.Info(s.ReplicaNode()).ChecksReplicas {
-		return true
-	}
-	err := s.callReplicaCheck(ctx, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch(), AwaitsClean: true})
-	if err != nil {
-		s.guest.Log.Info("the partner has not confirmed that its replica is marked clean", "reason", err)
-	}
-	return err == nil
 }
 
 // copyDisks resyncs all disks with the replica. Unless that is eligible for failover, it reconnects as often as necessary.
@@ -142,7 +125,7 @@ func (s *Primary) copyOffline(ctx context.Context, disks []specs.Disk, sizes []r
 		options.Disks = append(options.Disks, mirror.Disk{
 			Name: d.Name, Size: d.Size,
 			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) {
-				return s.openOfflineDisk(ctx, disks[i], socket, isBackground)
+				return s.localImages.openOfflineDisk(ctx, disks[i], socket, isBackground)
 			},
 		})
 	}
@@ -159,20 +142,20 @@ func (s *Primary) copyOffline(ctx context.Context, disks []specs.Disk, sizes []r
 // connectOffline has the partner prepare its replica, then copies over that connection until it
 // closes. With a nil copier it only prepares the replica.
 func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, isEligible bool, copier *mirror.Replicator) error {
-	if err := syncRecords(ctx, s); err != nil {
+	if err := s.partnerClient.syncRecords(ctx); err != nil {
 		return err
 	}
-	if err := s.sendCurrentBootFiles(ctx); err != nil {
+	if err := s.partnerClient.sendCurrentBootFiles(ctx); err != nil {
 		return err
 	}
-	conn, err := s.dial(ctx, records.PurposeDisks, wire.Options{WriteTimeout: 10 * time.Second})
+	conn, err := s.partnerClient.dial(ctx, records.PurposeDisks, wire.Options{WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return err
 	}
 	now := s.guest.State()
 	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
 		Seat: s.guest.State().Seat(), Epoch: now.Epoch(), Disks: sizes, InSync: isEligible, Alteration: s.guest.Ledger().LastAlteration(),
-		From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.replicaPools(),
+		From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.partnerClient.replicaPools(),
 	})
 	if err != nil {
 		return err
@@ -183,39 +166,4 @@ func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, 
 	info := replicaInfoFrom(answer)
 	info.IsEligible = isEligible
 	return copier.AttachStream(ctx, conn, info)
-}
-
-// offlineDisk is a read-only NBD connection to a disk of a stopped guest.
-type offlineDisk struct {
-	*nbd.Client
-	exited <-chan error
-}
-
-func (s offlineDisk) Close() error { return errors.Join(s.Client.Close(), <-s.exited) }
-
-// openOfflineDisk serves a disk of any format with qemu-nbd and connects to it for reading. If
-// shared is set, the guest can still be started while the disk is open.
-func (s *Primary) openOfflineDisk(ctx context.Context, d specs.Disk, socket string, shared bool) (opened offlineDisk, err error) {
-	if err := s.host.Runner.CheckDiskBackingFilesAllowed(s.guest, d); err != nil {
-		return opened, err
-	}
-	file := s.guest.DiskFile(d)
-	if err := os.Remove(socket); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return opened, err
-	}
-	exited, err := s.qemuImg().ServeNBD(ctx, file.Path, file.Format, socket, shared)
-	if err != nil {
-		return opened, err
-	}
-	for {
-		client, err := nbd.Dial(ctx, socket, "")
-		if err == nil {
-			return offlineDisk{client, exited}, nil
-		}
-		select {
-		case exitErr := <-exited:
-			return opened, errors.Join(fmt.Errorf("connect to qemu-nbd: %w", err), exitErr)
-		case <-time.After(5 * time.Millisecond):
-		}
-	}
 }

@@ -195,7 +195,7 @@ func (o *OutputBuffer) onReplicaOutdated(epoch uint64) {
 	// Check isOutdatedIn under o.mu, so that the replica cannot get back in sync before the packets
 	// are let through. A new connection calls StartBuffering, which takes o.mu, before it marks the
 	// replica in sync.
-	if o.connected || o.open == wantOpen || wantOpen && !o.primary.isOutdatedIn(epoch) {
+	if o.connected || o.open == wantOpen || wantOpen && !isOutdatedIn(o.primary.guest, epoch) {
 		return
 	}
 	o.setOpen(wantOpen)

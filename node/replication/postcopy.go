@@ -40,7 +40,7 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 	var random [16]byte
 	_, _ = rand.Read(random[:]) // never fails
 	token := hex.EncodeToString(random[:])
-	conn, err := s.dial(ctx, records.PurposePostCopy, wire.Options{ReadTimeout: postCopyStepTimeout, WriteTimeout: postCopyStepTimeout})
+	conn, err := s.partnerClient.dial(ctx, records.PurposePostCopy, wire.Options{ReadTimeout: postCopyStepTimeout, WriteTimeout: postCopyStepTimeout})
 	if err != nil {
 		return err
 	}

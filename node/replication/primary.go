@@ -1,16 +1,11 @@
 package replication
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
-	"unicode"
 
 	"vmctl/node/events"
 	"vmctl/node/records"
@@ -29,8 +24,14 @@ type Primary struct {
 	Pacer     MigrationThrottler
 	Output    *OutputBuffer
 
-	guest    *state.Guest
-	host     *Service
+	// The other packages call the exported methods of these parts.
+	*partnerClient
+	*localImages
+	*statusReporter
+
+	guest *state.Guest
+	host  *Service
+
 	disks    []records.DiskSize // virtual sizes of the disks; only the Replicate goroutine uses it
 	mode     string             // protection level being replicated, with ft counted as resume; only the Replicate goroutine uses it
 	reconfig reconfigSlot
@@ -44,35 +45,36 @@ type Primary struct {
 	// backgroundVerify is the periodic comparison of the replica with the guest, or nil if none is
 	// running.
 	backgroundVerify atomic.Pointer[backgroundJob]
-
-	endLink atomic.Pointer[context.CancelCauseFunc] // ends the latest link to the replica; nil before the first
-
-	retired    atomic.Pointer[checkpoint.Protector] // see retire
-	hold       atomic.Pointer[guestHold]            // nil unless the guest is held
-	lastHold   atomic.Pointer[guestHold]            // the same, until the next hold
-	keptInSync atomic.Bool                          // the latest link began with a hold
-
-	copied atomic.Pointer[copiedDisk] // see CopyAddedDisk
-
-	seed   atomic.Pointer[activeSeed]
-	seeded atomic.Pointer[string] // the node of the last completed seed
-
-	mu         sync.Mutex
-	stopReason string // why replication last stopped; cleared when the replica is in sync again
+	endLink          atomic.Pointer[context.CancelCauseFunc] // ends the latest link to the replica; nil before the first
+	retired          atomic.Pointer[checkpoint.Protector]    // see retire
+	hold             atomic.Pointer[guestHold]               // nil unless the guest is held
+	lastHold         atomic.Pointer[guestHold]               // the same, until the next hold
+	keptInSync       atomic.Bool                             // the latest link began with a hold
+	copied           atomic.Pointer[copiedDisk]              // see CopyAddedDisk
+	seed             atomic.Pointer[activeSeed]
+	seeded           atomic.Pointer[string] // the node of the last completed seed
 }
 
 // NewPrimary returns the primary for a guest. Replication starts with Replicate.
 func NewPrimary(host *Service, guest *state.Guest) *Primary {
-	s := &Primary{Pacer: MigrationThrottler{guest}, guest: guest, host: host, reconfig: reconfigSlot{guest: guest}}
+	pacer := MigrationThrottler{guest: guest}
+	partner := &partnerClient{guest: guest, host: host}
+	images := &localImages{guest: guest, host: host}
+	status := &statusReporter{guest: guest, host: host, partner: partner}
+
+	s := &Primary{
+		guest: guest, host: host,
+		Pacer:          pacer,
+		partnerClient:  partner,
+		localImages:    images,
+		statusReporter: status,
+	}
+	s.reconfig.guest = guest
 	s.Relocator = &DiskRelocator{primary: s, guest: guest}
 	s.Capturer = &SnapshotCapturer{primary: s, guest: guest, host: host}
 	s.Output = &OutputBuffer{primary: s, flushes: newFlushRule()}
 	return s
 }
-
-// ReplicaNode returns the name of the node that the guest is replicated to, or "" if there is none.
-// It can change while the guest runs, so every connection asks again.
-func (s *Primary) ReplicaNode() string { return s.host.Peers.PartnerOf(s.guest.ID) }
 
 // Range of the backoff between attempts to connect to the partner's replica.
 const (
@@ -89,7 +91,7 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 	defer s.CloseProtector() // adopting a QEMU may have created a protector already, so close it even if the loop never runs
 	defer s.awaitArrival()
 	defer s.endHold(false)
-	defer s.clearAlarms(alarmTracking)
+	defer s.host.clearAlarms(s.guest, alarmTracking)
 	s.completeHotplug(ctx, m)
 	s.Capturer.recoverInterrupted(ctx, m)
 	s.Relocator.recoverInterrupted(ctx, m)
@@ -102,7 +104,7 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 	for ctx.Err() == nil {
 		s.delayExit(ctx, m)
 		s.reconcileDiskSizes(ctx, m)
-		level := s.level()
+		level := mirroredLevel(s.guest)
 		if s.guest.State().Protector() != nil && (s.mode != replicationMode(level) || level == specs.ProtectNone) {
 			// The existing disk mirrors do not match the protection level. Either the level changed
 			// while this agent adopted the guest, or the previous agent died before it had stopped
@@ -113,7 +115,7 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 		stop := task.Start(ctx, func(ctx context.Context) {
 			if level == specs.ProtectNone {
 				s.abandonHold(ctx, errors.New("it is not protected any more"))
-				s.storePromotion()
+				storePromotion(s.guest)
 				s.runUnprotected(ctx, m)
 			} else {
 				s.runProtected(ctx, m)
@@ -157,8 +159,8 @@ func waitAfterResume(ctx context.Context, m *state.Machine) {
 	}
 }
 
-func (s *Primary) level() string {
-	now := s.guest.State()
+func mirroredLevel(g *state.Guest) string {
+	now := g.State()
 	return now.MirroredLevel()
 }
 
@@ -181,8 +183,8 @@ func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 
 // runProtected replicates the guest until ctx is canceled, reconnecting with backoff.
 func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
-	defer s.clearAlarms(alarmProtection, alarmResync, alarmCheckpoint)
-	defer s.setFailing("")
+	defer s.host.clearAlarms(s.guest, alarmProtection, alarmResync, alarmCheckpoint)
+	defer s.statusReporter.setFailing("")
 	unlock, err := s.lockCaptures(ctx) // snapshots and checkpoints number their pauses from one counter
 	if err != nil {
 		return
@@ -193,7 +195,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		if ctx.Err() == nil {
 			s.abandonHold(ctx, err)
 			s.host.Alarms.RaiseOrClear(alarmProtection, s.guest.Name(), true, fmt.Sprintf("%s cannot be protected: %v", s.guest.Name(), err))
-			s.setFailing(events.JoinLines(err.Error()))
+			s.statusReporter.setFailing(events.JoinLines(err.Error()))
 			<-ctx.Done()
 		}
 		return
@@ -203,11 +205,11 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		s.keepPartnerPrepared(ctx, m)
 		return
 	}
-	defer task.Start(ctx, func(ctx context.Context) { s.watchCheckpoints(ctx, protector) })()
+	defer task.Start(ctx, func(ctx context.Context) { s.statusReporter.watchCheckpoints(ctx, protector) })()
 	mirrored, isAdoptedInSync := s.adoptMirror(ctx, m, protector)
 	retry, streak := minRetryDelay, failureStreak{}
-	for s.awaitHealthyDisks(ctx) == nil && ctx.Err() == nil {
-		began, unreachable := time.Now(), !s.host.Peers.IsReachable(s.ReplicaNode())
+	for awaitHealthyDisks(ctx, s.guest) == nil && ctx.Err() == nil {
+		began, unreachable := time.Now(), !s.host.Peers.IsReachable(s.partnerClient.ReplicaNode())
 		if !mirrored || !isAdoptedInSync && protector.FinishAdoption(ctx) != nil {
 			err = s.startMirror(ctx, m, protector)
 			mirrored = err == nil
@@ -219,7 +221,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 			err = s.replicateOnce(ctx, m, protector, mustBeEqual)
 			s.Output.onDisconnected()
 		}
-		if hold := s.hold.Load(); hold != nil && hold.isBoot && s.storeReadError(err) {
+		if hold := s.hold.Load(); hold != nil && hold.isBoot && storeReadError(s.guest, err) {
 			m.HasUnreadableDisk = true
 			m.KillNow() // the guest has not run yet, and its next start fails over
 			<-ctx.Done()
@@ -252,13 +254,13 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		if time.Since(began) > maxRetryDelay {
 			retry = minRetryDelay
 		}
-		streak = s.countFailure(streak, err, unreachable, time.Now())
+		streak = s.statusReporter.countFailure(streak, err, unreachable, time.Now())
 		if err := s.markOutdated(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 		}
 		s.Output.onReplicaOutdated(m.Epoch)
-		s.onReplicationLost(err)
-		reconnected := s.waitBeforeRetry(ctx, retry, unreachable)
+		s.statusReporter.onReplicationLost(err)
+		reconnected := s.partnerClient.waitBeforeRetry(ctx, retry, unreachable)
 		if retry = min(2*retry, maxRetryDelay); reconnected {
 			retry = minRetryDelay
 		}
@@ -271,7 +273,7 @@ const exitProbeTimeout = time.Second
 // isExiting reports whether a link with an in-sync replica has failed while QEMU exits. A checkpoint then fails in
 // many ways that do not name the exit.
 func (s *Primary) isExiting(ctx context.Context, m *state.Machine, linkErr error) bool {
-	if ctx.Err() != nil || s.isOutdatedIn(m.Epoch) || errors.Is(linkErr, vm.ErrMirrorJobFailed) {
+	if ctx.Err() != nil || isOutdatedIn(s.guest, m.Epoch) || errors.Is(linkErr, vm.ErrMirrorJobFailed) {
 		return false
 	}
 	probeCtx, cancel := context.WithTimeout(ctx, exitProbeTimeout)
@@ -284,7 +286,7 @@ func (s *Primary) isExiting(ctx context.Context, m *state.Machine, linkErr error
 // the guest's own disks are in trouble, unless the replica is outdated already.
 func (s *Primary) markOutdated(ctx context.Context) error {
 	if !s.guest.State().IsReplicaOutdatedConfirmed() {
-		if err := s.awaitHealthyDisks(ctx); err != nil {
+		if err := awaitHealthyDisks(ctx, s.guest); err != nil {
 			return fmt.Errorf("keep the replica in sync while a disk of the guest has failed or hangs: %w", err)
 		}
 	}
@@ -295,73 +297,10 @@ func (s *Primary) markOutdated(ctx context.Context) error {
 	return nil
 }
 
-func (s *Primary) onReplicationLost(err error) {
-	partner := s.guest.DescribePartner()
-	reason := "the connection to " + partner + " was lost"
-	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" {
-		reason = fmt.Sprintf("%s cannot be reached at %v (%v)", partner, dial.Addr, cmp.Or(errors.Unwrap(dial.Err), dial.Err))
-	} else if err != nil {
-		reason = events.JoinLines(err.Error())
-	}
-	before := s.setStopReason(reason)
-	s.guest.SetReplicationPhaseOutdated(reason)
-	if withoutNumbers(before) != withoutNumbers(reason) {
-		s.host.Journal.Record(events.Warning, "replication-lost", s.guest.Name(), "replication to "+partner+" has stopped: "+reason)
-	}
-}
-
-// setStopReason records why replication stopped and returns the previous reason.
-func (s *Primary) setStopReason(reason string) (before string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	before, s.stopReason = s.stopReason, reason
-	return before
-}
-
-// lastStopReason returns why replication last stopped, or "" if the replica has been in sync since.
-func (s *Primary) lastStopReason() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.stopReason
-}
-
-// beginAttempt sets the replication phase for a new attempt to connect and resync. If the partner is
-// reachable, it also clears the previous attempt's error from the status. Any other reason for the
-// outdated replica, such as a disk resize, stays in the status.
-func (s *Primary) beginAttempt(phase state.ReplicationPhase) {
-	stopReason, reachable := s.lastStopReason(), phase == state.Resync || s.host.Peers.IsReachable(s.ReplicaNode())
-	s.guest.BeginReplicationAttempt(phase, reachable, stopReason)
-}
-
-// waitBeforeRetry waits for delay. It returns true early if an unreachable partner becomes reachable.
-func (s *Primary) waitBeforeRetry(ctx context.Context, delay time.Duration, unreachable bool) (reconnected bool) {
-	ctx, cancel := context.WithTimeout(ctx, delay)
-	defer cancel()
-	for ctx.Err() == nil {
-		reachable := s.host.Peers.IsReachable(s.ReplicaNode())
-		if reachable && unreachable {
-			return true
-		}
-		unreachable = !reachable
-		wait.Sleep(ctx, minRetryDelay)
-	}
-	return false
-}
-
-// withoutNumbers strips the digits from text, so that failures with the same cause compare equal.
-func withoutNumbers(text string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsDigit(r) {
-			return -1
-		}
-		return r
-	}, text)
-}
-
 func (s *Primary) interval() time.Duration { return s.guest.Spec().Protection.CheckpointInterval() }
 
 // isOutdatedIn reports whether the partner's replica is durably marked outdated in the given epoch.
-func (s *Primary) isOutdatedIn(epoch uint64) bool {
-	now := s.guest.State()
+func isOutdatedIn(g *state.Guest, epoch uint64) bool {
+	now := g.State()
 	return now.IsReplicaOutdatedConfirmed() && now.Epoch() == epoch
 }

@@ -74,13 +74,6 @@ func (s *Primary) videoRAMRefresher(m *state.Machine) func(context.Context) erro
 	}
 }
 
-func (s *Primary) diskFiles() (paths []string) {
-	for _, d := range s.guest.Spec().LocalDisks() {
-		paths = append(paths, s.guest.DiskFile(d).Path)
-	}
-	return paths
-}
-
 // Timeouts for starting new mirrors and for checking whether existing mirrors can be adopted.
 const (
 	mirrorStartTimeout = 20 * time.Second
@@ -145,7 +138,7 @@ func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoi
 	if err != nil {
 		s.guest.Log.Info("restarting the disk mirrors", "reason", err)
 	}
-	return err == nil, err == nil && isInSync && !s.isOutdatedIn(m.Epoch)
+	return err == nil, err == nil && isInSync && !isOutdatedIn(s.guest, m.Epoch)
 }
 
 // mayAdoptInSync reports whether the replica can stay eligible for failover while this agent takes over from the previous one.
@@ -157,13 +150,13 @@ func (s *Primary) mayAdoptInSync(ctx context.Context) bool {
 	if now.Record().Migration != nil || now.LocalState().PostCopy != nil || !s.mayKeepInSync(ctx) {
 		return false
 	}
-	if s.awaitFirstContact(ctx); !s.host.Peers.IsReachable(s.ReplicaNode()) || syncRecords(ctx, s) != nil {
+	if s.partnerClient.awaitFirstContact(ctx); !s.host.Peers.IsReachable(s.partnerClient.ReplicaNode()) || s.partnerClient.syncRecords(ctx) != nil {
 		return false
 	}
 	if now.Record().OwnProtection().Level == specs.ProtectRestart { // the partner knows that level now, and rolls nothing back
 		s.Output.onCheckpointDropped()
 	}
-	return s.host.Peers.Info(s.ReplicaNode()).KeepsWrites && (!now.MustBufferOutput() || s.fallBackToBoot(ctx) == nil)
+	return s.host.Peers.Info(s.partnerClient.ReplicaNode()).KeepsWrites && (!now.MustBufferOutput() || s.fallBackToBoot(ctx) == nil)
 }
 
 // CloseProtector closes the guest's checkpoint.Protector, if there is one. QEMU's disk mirrors
@@ -215,7 +208,7 @@ func (s *Primary) ensureProtector(ctx context.Context, m *state.Machine) (*check
 	if err != nil {
 		return nil, err
 	}
-	sizes = s.localSizes(sizes)
+	sizes = localSizes(s.guest, sizes)
 	if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.Sizes = sizes }); err != nil {
 		return nil, err
 	}
@@ -239,15 +232,15 @@ func (s *Primary) newProtector(m *state.Machine) (*checkpoint.Protector, error) 
 	return checkpoint.NewProtector(s.protectorConfig(m, level))
 }
 
-func (s *Primary) sequenceCounterPath() string {
-	return filepath.Join(s.guest.Layout.State, "sequence")
+func sequenceCounterPath(g *state.Guest) string {
+	return filepath.Join(g.Layout.State, "sequence")
 }
 
 func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.ProtectorConfig {
 	spec, layout, pid := s.guest.Spec(), s.guest.Layout, m.Guard().QEMUPID()
 	target, export := run.DiskMirrorSocket(layout), run.NBDExportSocket(layout)
 	config := checkpoint.ProtectorConfig{
-		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), SequenceCounterPath: s.sequenceCounterPath(),
+		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), SequenceCounterPath: sequenceCounterPath(s.guest),
 		ResyncBitmapFile: mirror.ResyncBitmapFileOptions{
 			Path: run.DiskDirtyBitmapPath(layout), QEMUInstanceID: fmt.Sprintf("%s %d", vm.HostBootID(), pid), ReuseExistingFile: m.StartedByPreviousAgent,
 		},
@@ -255,15 +248,15 @@ func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.Pro
 		Mirror:     m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, Machine: m,
 		SpareMemory:         func() int64 { return s.host.Guests.SpareBytesForRAMCopy(s.guest) },
 		SpendMemory:         s.host.Guests.SpendSpareBytes,
-		Outdated:            s.isOutdatedIn(m.Epoch),
-		IsOutdated:          func() bool { return s.isOutdatedIn(m.Epoch) },
+		Outdated:            isOutdatedIn(s.guest, m.Epoch),
+		IsOutdated:          func() bool { return isOutdatedIn(s.guest, m.Epoch) },
 		MarkReplicaOutdated: s.markOutdated, MarkReplicaInSync: s.onSynced,
 		IsGuestHeld: s.IsHoldingGuest, OnDisksInSync: s.onDisksInSync,
 		BandwidthArbiter: s.host.bandwidth, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.pauses, Log: s.guest.Log,
-		DiskFiles: s.diskFiles, Discarder: m.ImageDiscarder(), MayDeferFlush: s.mayDeferFlush,
+		DiskFiles: s.localImages.diskFiles, Discarder: m.ImageDiscarder(), MayDeferFlush: s.mayDeferFlush,
 		IsPausedForCheckpoints: func() bool { return s.guest.Spec().Protection.ResumesOnFailover() },
 		ActivityLog: &checkpoint.ActivityLogConfig{
-			Ledger: s.guest.Ledger(), WriteTracker: s.diskTracking(m),
+			Ledger: s.guest.Ledger(), WriteTracker: diskTracking(s.guest, m),
 			ConnectToGuard: func(ctx context.Context) (io.Closer, error) {
 				return guard.ConnectActivityLogInvalidator(ctx, layout.ActivityLogInvalidatorSocket())
 			},
@@ -280,7 +273,7 @@ func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.Pro
 		config.FlushGate = s.Output
 		config.MarkReplicaBootable = s.markBootable
 		config.IsMigrationRound = func() bool { return !s.guest.State().Record().OwnProtection().ResumesOnFailover() }
-		config.PeerSkipsRounds = func() bool { return s.host.Peers.Info(s.ReplicaNode()).KeepsWrites }
+		config.PeerSkipsRounds = func() bool { return s.host.Peers.Info(s.partnerClient.ReplicaNode()).KeepsWrites }
 		config.ClockLag = m.GuestClockLostTime
 		config.Connections = func() []byte { return m.Connections.Load().EncodedConnections() } // m.Connections is set before the first checkpoint
 		config.DirtyPageLog, config.SyncVideoRAM = s.dirtyLog(m), s.videoRAMRefresher(m)

@@ -179,7 +179,7 @@ func (s *Primary) applyHardware(ctx context.Context, m *state.Machine, from, to 
 		err = machine.UnplugExtraDevices(ctx, to)
 	}
 	if err == nil {
-		err = s.storeHardware(to)
+		err = storeHardware(s.guest, to)
 	}
 	if err == nil {
 		err = machine.PlugMissingDevices(ctx, to)

@@ -184,7 +184,7 @@ func (s *DiskRelocator) createOptions(r DiskRelocation, path string) disk.Create
 
 // create creates the destination file, which recordDestination must have recorded.
 func (s *DiskRelocator) create(ctx context.Context, r DiskRelocation, options disk.CreateOptions) error {
-	err := s.primary.qemuImg().Create(ctx, options)
+	err := s.primary.host.qemuImg(s.guest).Create(ctx, options)
 	if err != nil || !r.ToUserFile {
 		return err
 	}

@@ -37,7 +37,7 @@ func mayResumePrevious(own specs.Protection) bool {
 
 // WithholdsFailover reports whether the replica of a migrating guest stays marked outdated up to the switchover. A
 // partner with an older release would resume a round of the migration in a failover, and so lose acknowledged writes.
-func (s *Primary) WithholdsFailover(record records.Guest) bool {
+func (s *partnerClient) WithholdsFailover(record records.Guest) bool {
 	return record.BorrowsCheckpoints() && !record.Spec.HasSharedDisks() && !s.host.Peers.Info(s.ReplicaNode()).KeepsWrites
 }
 
@@ -63,14 +63,14 @@ func (s *Secondary) dropObsoleteCheckpoint(ctx context.Context, rep *checkpoint.
 
 // DropStoppedCheckpoint has the partner invalidate the checkpoint of a stopped guest that is about to be started. The partner
 // keeps it for releaseDelay, and a failover during the start would resume it and undo the writes up to the stop.
-func (s *Primary) DropStoppedCheckpoint(ctx context.Context) error {
+func (s *partnerClient) DropStoppedCheckpoint(ctx context.Context) error {
 	if node := s.ReplicaNode(); !s.host.Peers.IsReachable(node) || !s.host.Peers.Info(node).ChecksReplicas {
 		return nil
 	}
 	return s.callReplicaCheck(ctx, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch(), DropsCheckpoint: true})
 }
 
-// dropCheckpoint answers Primary.DropStoppedCheckpoint and fallBackToBoot.
+// dropCheckpoint answers partnerClient.DropStoppedCheckpoint and fallBackToBoot.
 func (s *Secondary) dropCheckpoint(ctx context.Context, from ha.NodeID, request records.ReplicaCheckRequest) error {
 	now, epoch := s.guest.State(), request.Epoch
 	if now.Owner() != from || now.Epoch() != epoch {

@@ -19,28 +19,21 @@ func (s *Primary) serveMigrations(ctx context.Context, m *state.Machine, disks *
 		if err := s.sendRounds(ctx, m, disks, dial); err != nil || ctx.Err() != nil {
 			return err
 		}
-		s.endFirstRound()
+		s.statusReporter.endFirstRound()
 	}
 	return nil
-}
-
-// endFirstRound shows the replica as synced again. Only the link of the disks changes its state in the lease record.
-func (s *Primary) endFirstRound() {
-	if now := s.guest.State(); now.ReplicationPhase() == state.Resync && now.IsReplicaInSyncConfirmed() {
-		s.guest.MarkReplicaSynced()
-	}
 }
 
 // sendRounds takes checkpoints until the migration has ended. It returns nil if it was aborted, or if ctx has ended.
 func (s *Primary) sendRounds(ctx context.Context, m *state.Machine, disks *checkpoint.Protector, dial checkpoint.DialFunc) (err error) {
 	if s.guest.State().ReplicationPhase() == state.Synced {
-		s.beginAttempt(state.Resync)
+		s.statusReporter.beginAttempt(state.Resync)
 	}
-	if err := syncRecords(ctx, s); err != nil {
+	if err := s.partnerClient.syncRecords(ctx); err != nil {
 		return err
 	}
 	config := s.protectorConfig(m, specs.ProtectResume)
-	config.Output, config.MarkReplicaInSync = nil, func(context.Context) error { s.endFirstRound(); return nil }
+	config.Output, config.MarkReplicaInSync = nil, func(context.Context) error { s.statusReporter.endFirstRound(); return nil }
 	config.FlushGate = nil
 	unlock, err := s.lockCaptures(ctx) // see runProtected
 	if err != nil {
@@ -71,7 +64,9 @@ func (s *Primary) sendRounds(ctx context.Context, m *state.Machine, disks *check
 }
 
 // MigrationThrottler controls how fast a guest's disks and memory are copied to the partner.
-type MigrationThrottler struct{ guest *state.Guest }
+type MigrationThrottler struct {
+	guest *state.Guest
+}
 
 func (p MigrationThrottler) current() checkpoint.MigrationThrottle {
 	if throttle := p.guest.State().MigrationThrottle(); throttle != nil {

@@ -27,19 +27,6 @@ import (
 	"vmctl/vm/wait"
 )
 
-// replicaPools returns the pool in which the partner is to create the replica of each disk that names one.
-func (s *Primary) replicaPools() map[string]string { return s.replicaPoolsOf(s.guest.Spec()) }
-
-func (s *Primary) replicaPoolsOf(spec specs.Spec) map[string]string {
-	pools := map[string]string{}
-	for _, d := range spec.LocalDisks() {
-		if name := d.PoolForCopy(s.host.Pools.Of(s.guest.DiskFile(d).Path)); name != "" {
-			pools[d.Name] = name
-		}
-	}
-	return pools
-}
-
 // imagesInPools returns new files in pools for the requested disks that this node has never had. Every
 // other disk stays where it is or was.
 func (s *Secondary) imagesInPools(ctx context.Context, request records.OpenReplicaRequest) (images []records.RelocatedDisk, err error) {

@@ -57,7 +57,7 @@ func (s *Primary) ChangePartner(ctx context.Context, m *state.Machine, node stri
 		return s.copySeed(ctx, node, mirror.SeedOptions{IsFinal: true}, func(mirror.State) {})
 	}
 	if m == nil {
-		isInSync := isSeeded && s.mayKeepInSync(ctx) && completeSeed(ctx) == nil && s.checkImagesUnedited(ctx) == nil
+		isInSync := isSeeded && s.mayKeepInSync(ctx) && completeSeed(ctx) == nil && s.localImages.checkImagesUnedited(ctx) == nil
 		err := change(ctx, isInSync, func() { isInSync = false })
 		if isInSync {
 			s.attachStoppedSuccessor(ctx, err)
@@ -84,7 +84,7 @@ func (s *Primary) attachStoppedSuccessor(ctx context.Context, err error) {
 	defer cancel()
 	var sizes []records.DiskSize
 	if err == nil {
-		sizes, err = s.imageSizes(ctx, s.guest.Spec().LocalDisks())
+		sizes, err = s.localImages.imageSizes(ctx, s.guest.Spec().LocalDisks())
 	}
 	if err == nil {
 		err = s.resyncStopped(ctx, sizes, true, func(mirror.State) {})
@@ -119,7 +119,7 @@ func (s *Primary) copySeed(ctx context.Context, node string, options mirror.Seed
 	if err != nil {
 		return err
 	}
-	alteration, err := s.findAlteration(ctx)
+	alteration, err := s.localImages.findAlteration(ctx)
 	if err != nil {
 		return err
 	}
@@ -130,13 +130,13 @@ func (s *Primary) copySeed(ctx context.Context, node string, options mirror.Seed
 	}
 	s.seed.Store(&activeSeed{node, seeder})
 	defer s.seed.Store(nil)
-	if err := s.sendBootFilesTo(ctx, node, began.Record().Spec); err != nil {
+	if err := s.partnerClient.sendBootFilesTo(ctx, node, began.Record().Spec); err != nil {
 		return err
 	}
 	defer task.Start(ctx, func(ctx context.Context) { watchSeed(ctx, seeder, progress, fail) })()
 	request := records.OpenReplicaRequest{
 		Seed: true, Seat: began.Seat() + 1, Epoch: began.Epoch(), Disks: sizes, Alteration: alteration,
-		From: began.LocalState().From, Spec: began.Record().Revision(), Pools: s.replicaPools(),
+		From: began.LocalState().From, Spec: began.Record().Revision(), Pools: s.partnerClient.replicaPools(),
 	}
 	for {
 		err = s.seedOnce(ctx, node, request, seeder)
@@ -188,10 +188,10 @@ func seedInterruption(began, now *state.State) string {
 // seedSources returns the local disks, which are read through QEMU or, if the guest is stopped,
 // through qemu-nbd with sockets in dir.
 func (s *Primary) seedSources(ctx context.Context, began state.State, dir string) (sizes []records.DiskSize, disks []mirror.Disk, err error) {
-	if sizes, err = s.DiskSizes(ctx); err != nil {
+	if sizes, err = s.localImages.DiskSizes(ctx); err != nil {
 		return nil, nil, err
 	}
-	sizes = s.localSizes(sizes)
+	sizes = localSizes(s.guest, sizes)
 	local := began.Record().Spec.LocalDisks()
 	if len(local) != len(sizes) {
 		return nil, nil, errors.New("the guest's disks are being changed")
@@ -201,7 +201,7 @@ func (s *Primary) seedSources(ctx context.Context, began state.State, dir string
 			if began.Machine() != nil {
 				return nbd.Dial(ctx, run.NBDExportSocket(s.guest.Layout), d.Name)
 			}
-			return s.openOfflineDisk(ctx, local[i], filepath.Join(dir, strconv.Itoa(i)), true)
+			return s.localImages.openOfflineDisk(ctx, local[i], filepath.Join(dir, strconv.Itoa(i)), true)
 		}})
 	}
 	return sizes, disks, nil

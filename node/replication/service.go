@@ -189,3 +189,5 @@ func describeForStream(replica *checkpoint.Replica) (records.OpenReplicaResponse
 		Replica: info.Replica, RetainsOldData: info.SupportsHold, Holes: info.SupportsHoles, Flushes: info.SupportsFlush, Ledger: info.Ledger,
 	}, err
 }
+
+func (h *Service) qemuImg(g *state.Guest) disk.QEMUImg { return vm.QEMUImgFor(h.Runner.Host, g.Layout) }

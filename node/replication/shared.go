@@ -46,16 +46,16 @@ func (s *Primary) keepPartnerPrepared(ctx context.Context, m *state.Machine) {
 			s.guest.Log.Warn("cannot resume the guest that this agent adopted", "error", err)
 		}
 	}
-	s.beginAttempt(state.Connecting)
+	s.statusReporter.beginAttempt(state.Connecting)
 	for retry := minRetryDelay; ctx.Err() == nil; {
 		delay := handshakeInterval
 		if err := s.preparePartner(ctx); err == nil {
 			retry = minRetryDelay
 		} else if ctx.Err() == nil {
-			s.onReplicationLost(err)
+			s.statusReporter.onReplicationLost(err)
 			delay, retry = retry, min(2*retry, maxRetryDelay)
 		}
-		s.waitBeforeRetry(ctx, delay, false)
+		s.partnerClient.waitBeforeRetry(ctx, delay, false)
 	}
 }
 
@@ -71,19 +71,11 @@ func (s *Primary) preparePartner(ctx context.Context) error {
 	if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
 		return err
 	}
-	s.setStopReason("")
+	s.statusReporter.setStopReason("")
 	s.guest.MarkReplicaSynced()
 	name := s.guest.Name()
-	s.host.Journal.Record(events.Info, "replica-synced", name, fmt.Sprintf("%s can restart %s from its shared disks", s.ReplicaNode(), name))
+	s.host.Journal.Record(events.Info, "replica-synced", name, fmt.Sprintf("%s can restart %s from its shared disks", s.partnerClient.ReplicaNode(), name))
 	return nil
-}
-
-// localSizes returns the sizes of the disks that are replicated.
-func (s *Primary) localSizes(sizes []records.DiskSize) []records.DiskSize {
-	shared := s.guest.Spec().SharedDisks()
-	return slices.DeleteFunc(slices.Clone(sizes), func(size records.DiskSize) bool {
-		return slices.ContainsFunc(shared, func(d specs.Disk) bool { return d.Name == size.Name })
-	})
 }
 
 // SharedDisks passes a guest's shared disks from one owner to the next.

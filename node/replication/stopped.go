@@ -6,10 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"vmctl/ha/wire"
-	"vmctl/node/model"
 	"vmctl/node/state"
-	"vmctl/node/task"
 	"vmctl/vm/disk"
 )
 
@@ -21,7 +18,7 @@ const editCheckTimeout = 5 * time.Second
 var errEditedDuringCopy = errors.New("an image was modified outside of vmctl during the copy")
 
 // HasEditedImages reports whether a disk of the stopped guest has changed on this node since the last resync began.
-func (s *Primary) HasEditedImages(ctx context.Context) (bool, error) {
+func (s *localImages) HasEditedImages(ctx context.Context) (bool, error) {
 	return hasEditedImages(ctx, s.guest)
 }
 
@@ -35,46 +32,12 @@ func hasEditedImages(ctx context.Context, g *state.Guest) (bool, error) {
 	return disk.WithinDeadline(ctx, g.Layout.DisksDir(), func() (bool, error) { return g.Ledger().HasEditedImages(names) })
 }
 
-func (s *Primary) checkImagesUnedited(ctx context.Context) error {
+func (s *localImages) checkImagesUnedited(ctx context.Context) error {
 	edited, err := s.HasEditedImages(ctx)
 	if edited {
 		return errEditedDuringCopy
 	}
 	return err
-}
-
-// CheckImagesReadable fails if the stopped guest's images could not be the source of a resync.
-func (s *Primary) CheckImagesReadable(ctx context.Context) error {
-	_, err := s.imageSizes(ctx, s.guest.Spec().LocalDisks())
-	return err
-}
-
-// SendStoppedSpec gives the partner the spec and the boot files of a stopped guest. The replica stays in sync. It ends
-// when the guest is started, because replication then sends the same.
-func (s *Primary) SendStoppedSpec(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer task.Start(ctx, func(ctx context.Context) {
-		_ = s.guest.Await(ctx, func(now *state.State) bool { return !now.IsStoppedAndIdle() })
-		cancel()
-	})()
-	if err := syncRecords(ctx, s); err != nil {
-		return err
-	}
-	return s.sendCurrentBootFiles(ctx)
-}
-
-// IsReplicaInDoubt reports whether the partner advertises no complete replica of the stopped guest. That may be old news.
-func (s *Primary) IsReplicaInDoubt() bool {
-	info := s.host.Peers.Info(s.ReplicaNode())
-	point := info.Fallbacks[s.guest.ID]
-	isComplete := point.To == model.FallbackCheckpoint || point.To == model.FallbackDisks && !point.Unflushed
-	return !isComplete && info.MissingPrerequisites[s.guest.ID] == "" && len(s.guest.Spec().LocalDisks()) > 0
-}
-
-// HasPartnerLostReplica asks the partner, and reports whether it answers that its replica is unusable.
-func (s *Primary) HasPartnerLostReplica(ctx context.Context) bool {
-	return errors.As(s.CheckReplicaWorks(ctx), new(*wire.RefusedError))
 }
 
 // closeIfEdited closes the replica of a stopped guest if one of its images was modified, so that the owner has it resynced.

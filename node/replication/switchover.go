@@ -24,7 +24,7 @@ import (
 // RecordSwitchover fsyncs the disks of a paused or stopped guest and records the checkpoint at
 // which the partner took the guest over. The partner continues from the same content, so the local disks
 // can later become the replica without being copied. Nothing is recorded if they already have.
-func (s *Primary) RecordSwitchover(point records.SwitchoverPoint) {
+func (s *localImages) RecordSwitchover(point records.SwitchoverPoint) {
 	err := s.FsyncDisks()
 	if err == nil {
 		err = s.guest.UpdateLocalState(func(p *records.LocalState) {
@@ -39,7 +39,7 @@ func (s *Primary) RecordSwitchover(point records.SwitchoverPoint) {
 }
 
 // ClearSwitchoverRecord undoes RecordSwitchover when ownership was not transferred after all.
-func (s *Primary) ClearSwitchoverRecord() error {
+func (s *localImages) ClearSwitchoverRecord() error {
 	if s.guest.State().LocalState().SwitchedOver == nil {
 		return nil
 	}
@@ -47,7 +47,7 @@ func (s *Primary) ClearSwitchoverRecord() error {
 }
 
 // FsyncDisks fsyncs the guest's disk files. They must be durable before a switchover is recorded.
-func (s *Primary) FsyncDisks() (err error) {
+func (s *localImages) FsyncDisks() (err error) {
 	for _, d := range s.guest.Spec().LocalDisks() {
 		file, openErr := os.Open(s.guest.DiskFile(d).Path)
 		if openErr != nil {

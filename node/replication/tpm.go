@@ -11,7 +11,6 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
-	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
 
@@ -76,7 +75,7 @@ func (s *Primary) saveTPMOfStoppedGuest(ctx context.Context, justRan bool) {
 	}
 	if err == nil {
 		file := s.guest.DiskFile(d)
-		err = dir.SaveToClosedTPMDisk(ctx, s.qemuImg(), file.Path, file.Format, read)
+		err = dir.SaveToClosedTPMDisk(ctx, s.host.qemuImg(s.guest), file.Path, file.Format, read)
 		err = errors.Join(err, ledger.UpdateImageFingerprint(d.Name))
 	}
 	if err != nil {
@@ -92,10 +91,8 @@ func (s *Primary) readTPMDisk(ctx context.Context, d specs.Disk) ([]byte, error)
 		return nil, err
 	}
 	file := s.guest.DiskFile(d)
-	return s.qemuImg().ReadContents(ctx, file.Path, file.Format, s.guest.Layout.Runtime)
+	return s.host.qemuImg(s.guest).ReadContents(ctx, file.Path, file.Format, s.guest.Layout.Runtime)
 }
-
-func (s *Primary) qemuImg() disk.QEMUImg { return vm.QEMUImgFor(s.host.Runner.Host, s.guest.Layout) }
 
 func (s *Primary) reportUnsavedTPM(err error) {
 	name := s.guest.Name()

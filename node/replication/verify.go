@@ -112,7 +112,7 @@ func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report fu
 			return v, err
 		}
 	}
-	s.markLedgerVerified()
+	markLedgerVerified(s.guest)
 	if err := s.verifyMemory(ctx, p, &v, report, inBackground); err != nil {
 		return v, err
 	}
