@@ -35,7 +35,7 @@ type SnapshotCapturer struct {
 	guest   *state.Guest
 	host    *Service
 
-	pauseMu  sync.Mutex // serializes captures, hotplugs and the start of replication
+	pauseMu  *sync.Mutex // serializes captures, hotplugs and the start of replication
 	baseline atomic.Pointer[memory.SnapshotPageHashes]
 
 	recoveryMu sync.Mutex
@@ -62,7 +62,7 @@ type SnapshotCapture struct {
 
 // viewsDir returns the directory for the old content of blocks that the guest overwrites while a
 // capture is open.
-func (s *SnapshotCapturer) viewsDir() string { return filepath.Join(s.guest.Layout.State, "views") }
+func viewsDir(g *state.Guest) string { return filepath.Join(g.Layout.State, "views") }
 
 // CaptureOptions control how a guest is captured.
 type CaptureOptions struct {
@@ -89,10 +89,10 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 		}
 	}()
 	s.recoverInterrupted(ctx, m)
-	if err := os.Mkdir(s.viewsDir(), 0o700); err != nil {
+	if err := os.Mkdir(viewsDir(s.guest), 0o700); err != nil {
 		return capture, fmt.Errorf("create the directory for the point-in-time capture: %w", err)
 	}
-	if err := m.PointInTimeViews().CreateScratchNodes(ctx, disk.QEMUImg{Path: s.host.Runner.Host.QEMUImg}, s.viewsDir()); err != nil {
+	if err := m.PointInTimeViews().CreateScratchNodes(ctx, disk.QEMUImg{Path: s.host.Runner.Host.QEMUImg}, viewsDir(s.guest)); err != nil {
 		return capture, err
 	}
 	s.pauseMu.Lock()
@@ -124,7 +124,7 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 	}
 	if withMemory {
 		config.RAMPath, config.RAMSize, config.PID = layout.RAMPath(), int64(spec.MemoryFileSize()), m.Guard().QEMUPID()
-		config.DirtyPageLog, config.SyncVideoRAM = s.primary.dirtyLog(m), s.primary.videoRAMRefresher(m)
+		config.DirtyPageLog, config.SyncVideoRAM = s.primary.dirty.dirtyLog(m), s.primary.dirty.videoRAMRefresher(m)
 	}
 	capture.GuestCapture, err = checkpoint.CaptureWithoutProtector(ctx, config)
 	return capture, err
@@ -242,7 +242,7 @@ func (i *SnapshotCapture) MarkStoredAsSnapshot(ctx context.Context) error {
 	if i.machine == nil {
 		return err
 	}
-	i.capturer.primary.delayExit(ctx, i.machine)
+	i.capturer.primary.shutdown.delayExit(ctx, i.machine)
 	if p := i.capturer.guest.State().Protector(); p != nil && slices.Contains(i.capturer.guest.Ledger().SnapshotIDsForPartner(), i.id) {
 		p.StartReplicaChangeTracking()
 	}
@@ -264,7 +264,7 @@ func (i *SnapshotCapture) Close(ctx context.Context) error {
 	if errors.Is(err, vm.ErrMonitorClosed) { // QEMU has exited
 		err = nil
 	}
-	return errors.Join(err, i.GuestCapture.Close(), os.RemoveAll(i.capturer.viewsDir()))
+	return errors.Join(err, i.GuestCapture.Close(), os.RemoveAll(viewsDir(i.capturer.guest)))
 }
 
 // recoverInterrupted cleans up a capture that a previous agent left open. Both Replicate and the first capture
@@ -272,7 +272,7 @@ func (i *SnapshotCapture) Close(ctx context.Context) error {
 func (s *SnapshotCapturer) recoverInterrupted(ctx context.Context, m *state.Machine) {
 	s.recoveryMu.Lock()
 	defer s.recoveryMu.Unlock()
-	if _, err := os.Lstat(s.viewsDir()); s.recovered == m || errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Lstat(viewsDir(s.guest)); s.recovered == m || errors.Is(err, fs.ErrNotExist) {
 		s.recovered = m
 		return
 	}
@@ -285,7 +285,7 @@ func (s *SnapshotCapturer) recoverInterrupted(ctx context.Context, m *state.Mach
 	}
 	err := m.PointInTimeViews().RemoveAll(ctx)
 	if err == nil {
-		err = os.RemoveAll(s.viewsDir())
+		err = os.RemoveAll(viewsDir(s.guest))
 	}
 	if err == nil {
 		s.recovered = m

@@ -15,7 +15,7 @@ import (
 // must clean up itself, and the later cleanup must leave its files alone.
 func TestCaptureAfterAnAdoption(t *testing.T) {
 	s := newResizableGuest(t)
-	scratch := filepath.Join(s.Capturer.viewsDir(), "disk0")
+	scratch := filepath.Join(viewsDir(s.guest), "disk0")
 	if err := os.MkdirAll(scratch, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -28,7 +28,7 @@ func TestCaptureAfterAnAdoption(t *testing.T) {
 		t.Error("the previous agent's scratch file is left")
 	}
 	s.Capturer.recoverInterrupted(t.Context(), s.m)
-	if _, err := os.Stat(s.Capturer.viewsDir()); err != nil {
+	if _, err := os.Stat(viewsDir(s.guest)); err != nil {
 		t.Errorf("the cleanup has removed an open capture: %v", err)
 	}
 }
@@ -37,10 +37,10 @@ func TestCaptureAfterAnAdoption(t *testing.T) {
 func TestCaptureIsRemovedWithItsQEMU(t *testing.T) {
 	g := statetest.NewGuest(t, "b")
 	s := NewPrimary(&Service{}, g.Guest)
-	if err := os.MkdirAll(filepath.Join(s.Capturer.viewsDir(), "disk0"), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(viewsDir(s.guest), "disk0"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if s.RecordUnobservedQEMUExit(); !disk.IsMissing(s.Capturer.viewsDir()) {
+	if s.RecordUnobservedQEMUExit(); !disk.IsMissing(viewsDir(s.guest)) {
 		t.Error("the scratch files are left")
 	}
 }

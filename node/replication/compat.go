@@ -70,9 +70,20 @@ func (t *compatChecker) store(key compatKey, verdict records.QEMUCompatCheckResu
 	return !ok || before.QEMUCompatCheckResult != verdict
 }
 
+// compatWatcher finds out whether the partner's QEMU can load the state of one guest.
+type compatWatcher struct {
+	guest *state.Guest
+	host  *Service
+
+	partner interface {
+		ReplicaNode() string
+		dial(ctx context.Context, purpose string, opts wire.Options) (*wire.Conn, error)
+	}
+}
+
 // WatchPeerQEMUCompat periodically checks whether the partner could resume the running guest, until
 // ctx is canceled.
-func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
+func (s *compatWatcher) WatchPeerQEMUCompat(ctx context.Context) {
 	defer s.host.clearAlarms(s.guest, alarmIncompatible)
 	s.guest.SetQEMUCompatCheckResult(model.Trial{State: model.TrialUnknown})
 	retry := minCompatRetryDelay
@@ -117,7 +128,7 @@ func (s *Primary) WatchPeerQEMUCompat(ctx context.Context) {
 
 // CheckPeerQEMUCompat checks whether the partner could resume the running guest, whatever its protection
 // level. An error means that no verdict could be obtained.
-func (s *Primary) CheckPeerQEMUCompat(ctx context.Context) (model.Trial, error) {
+func (s *compatWatcher) CheckPeerQEMUCompat(ctx context.Context) (model.Trial, error) {
 	verdict, err := s.runCompatCheck(ctx)
 	switch {
 	case err != nil:
@@ -131,7 +142,7 @@ func (s *Primary) CheckPeerQEMUCompat(ctx context.Context) (model.Trial, error) 
 // reportCompat publishes whether the partner's QEMU can load the guest's state, and updates the alarm.
 // If the check got no answer, the earlier result and alarm are kept, even those from a previous
 // agent, because they depend on the QEMU builds and not on the link.
-func (s *Primary) reportCompat(name string, result model.Trial) {
+func (s *compatWatcher) reportCompat(name string, result model.Trial) {
 	now := s.guest.State()
 	noAnswer := result.State == model.TrialUnknown && now.Record().Spec.Protection.ResumesOnFailover()
 	if noAnswer && now.QEMUCompatCheckResult().State != model.TrialUnknown {
@@ -146,7 +157,7 @@ func (s *Primary) reportCompat(name string, result model.Trial) {
 			"Install the same QEMU on all nodes, and use a CPU model that all hosts support", now.DescribePartner(), name, result.Reason))
 }
 
-func (s *Primary) offersSATATrim(ctx context.Context) (bool, error) {
+func (s *compatWatcher) offersSATATrim(ctx context.Context) (bool, error) {
 	m := s.guest.State().Machine()
 	if m == nil || !s.guest.Spec().HasSATATrim() {
 		return false, nil
@@ -157,13 +168,13 @@ func (s *Primary) offersSATATrim(ctx context.Context) (bool, error) {
 // runCompatCheck finds out whether the partner's QEMU can load the guest's state. It asks the partner for
 // its QEMU build. Unless a result for that build is cached, it then sends the device state of a
 // test VM with the guest's hardware for the partner to load.
-func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompatCheckResult, err error) {
+func (s *compatWatcher) runCompatCheck(ctx context.Context) (verdict records.QEMUCompatCheckResult, err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("test whether %s can resume the guest: %w", s.guest.DescribePartner(), err)
 		}
 	}()
-	if err := s.host.Peers.Info(s.partnerClient.ReplicaNode()).CheckSupportsSpec(s.guest.Spec()); err != nil {
+	if err := s.host.Peers.Info(s.partner.ReplicaNode()).CheckSupportsSpec(s.guest.Spec()); err != nil {
 		return verdict, err
 	}
 	record := s.guest.State().Record()
@@ -176,7 +187,7 @@ func (s *Primary) runCompatCheck(ctx context.Context) (verdict records.QEMUCompa
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*vm.CompatCheckTimeout)
 	defer cancel()
-	conn, err := s.partnerClient.dial(ctx, records.PurposeCompatCheck, wire.Options{ReadTimeout: 2 * vm.CompatCheckTimeout, WriteTimeout: 10 * time.Second})
+	conn, err := s.partner.dial(ctx, records.PurposeCompatCheck, wire.Options{ReadTimeout: 2 * vm.CompatCheckTimeout, WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return verdict, err
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
@@ -71,25 +70,6 @@ func (s *localImages) FindFailedFlush(ctx context.Context, m *state.Machine) (fa
 		return err
 	})
 	return failure, err
-}
-
-// dropCacheTimeout limits the wait for storage that hangs.
-const dropCacheTimeout = time.Second
-
-// dropUntrustedPageCache drops the disks' page cache, unless the last QEMU is known to have had no disk error.
-// After a failed flush, the cache holds data that the drive lacks, and that no later flush writes.
-func (s *Primary) dropUntrustedPageCache() {
-	if s.pageCacheTrusted {
-		return
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), dropCacheTimeout)
-	defer cancel()
-	s.pageCacheTrusted = true
-	for _, d := range s.guest.Spec().LocalDisks() {
-		if err := disk.DropPageCache(ctx, s.guest.DiskFile(d).Path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			s.pageCacheTrusted = false
-		}
-	}
 }
 
 // replicaCheckTimeout limits the test of a replica's storage before a failover to it.

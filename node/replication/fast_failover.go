@@ -14,13 +14,13 @@ const gateReportInterval = time.Second
 
 // ReportGate tells the lease core whether the guest may fail over fast, until ctx is done.
 func (o *OutputBuffer) ReportGate(ctx context.Context, epoch uint64) {
-	guest := o.primary.guest
+	guest := o.guest
 	ticker := time.NewTicker(gateReportInterval)
 	defer ticker.Stop()
 	for repeat := false; ctx.Err() == nil; {
 		_, changed := guest.Watch()
 		o.mu.Lock() // safe is cleared under the lock before the gate opens
-		guest.ReportOutputGate(o.primary.host.Runner.Core, epoch, o.safe, repeat)
+		guest.ReportOutputGate(o.host.Runner.Core, epoch, o.safe, repeat)
 		o.mu.Unlock()
 		select {
 		case <-changed:
@@ -44,7 +44,7 @@ func (o *OutputBuffer) ConfirmOwnership(ctx context.Context, m *state.Machine) e
 		return o.assigned, o.committed
 	}
 	for before, _ := progress(); ; wait.Sleep(ctx, gatePollInterval) {
-		now := o.primary.guest.State()
+		now := o.guest.State()
 		_, hasExited := m.Exited()
 		switch _, committed := progress(); {
 		case committed > before || !now.MayFailOverFast():

@@ -141,7 +141,7 @@ func (s *Primary) onSynced(ctx context.Context) error {
 	name := s.guest.Name()
 	s.host.Alarms.RaiseOrClear(alarmResync, name, false, "")
 	protector := s.guest.State().Protector()
-	s.onReplicaRepaired(protector)
+	s.replicaVerifier.onReplicaRepaired(protector)
 	text := fmt.Sprintf("the replica of %s is complete", name)
 	if protector != nil {
 		text += ": " + resyncText(protector.MirrorState())

@@ -51,7 +51,8 @@ const gateTimeout = 10 * time.Second
 //
 // With resume and durable, it is closed in the same periods, but only while the flushRule says so.
 type OutputBuffer struct {
-	primary *Primary
+	guest *state.Guest
+	host  *Service
 
 	mu                  sync.Mutex
 	gate                *vm.OutputBuffer // the packet buffer, or nil; after a buffer has closed, QEMU drops packets until the next is installed
@@ -95,7 +96,7 @@ func (o *OutputBuffer) StartBuffering(ctx context.Context) (needsCheckpoint bool
 const gatePollInterval = 20 * time.Millisecond
 
 func (o *OutputBuffer) isWanted() bool {
-	now := o.primary.guest.State()
+	now := o.guest.State()
 	return now.MustBufferOutput()
 }
 
@@ -104,7 +105,7 @@ func (o *OutputBuffer) budget() checkpoint.OutputBufferingBudget {
 	if !o.isWanted() {
 		return checkpoint.OutputBufferingBudget{}
 	}
-	p := o.primary.guest.Spec().Protection
+	p := o.guest.Spec().Protection
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return checkpoint.OutputBufferingBudget{
@@ -145,7 +146,7 @@ func (o *OutputBuffer) ReleaseCheckpoint(sequence uint64) {
 	o.flushes.commit(sequence)
 	// With `degraded: hold`, keep the packets while the replica is outdated, because the partner could
 	// not fail over to this checkpoint. A later checkpoint releases them.
-	if o.gate == nil || o.BlocksWhenUnprotected() && !o.primary.guest.State().IsReplicaInSyncConfirmed() {
+	if o.gate == nil || o.BlocksWhenUnprotected() && !o.guest.State().IsReplicaInSyncConfirmed() {
 		return
 	}
 	o.gate.ReleaseFramesUpTo(sequence)
@@ -153,14 +154,14 @@ func (o *OutputBuffer) ReleaseCheckpoint(sequence uint64) {
 	o.isDurable = o.isDurable || sequence == o.guarded
 	if !o.safe && sequence == o.marked {
 		o.safe = true
-		o.primary.guest.WakeWaiters() // see ReportGate
+		o.guest.WakeWaiters() // see ReportGate
 	}
 }
 
 // BlocksWhenUnprotected reports whether all output is blocked while the guest is unprotected
 // (`degraded: hold`).
 func (o *OutputBuffer) BlocksWhenUnprotected() bool {
-	p := o.primary.guest.Spec().Protection
+	p := o.guest.Spec().Protection
 	return p.Level == specs.ProtectFT && p.Degraded == specs.DegradedBlockOutput
 }
 
@@ -195,7 +196,7 @@ func (o *OutputBuffer) onReplicaOutdated(epoch uint64) {
 	// Check isOutdatedIn under o.mu, so that the replica cannot get back in sync before the packets
 	// are let through. A new connection calls StartBuffering, which takes o.mu, before it marks the
 	// replica in sync.
-	if o.connected || o.open == wantOpen || wantOpen && !isOutdatedIn(o.primary.guest, epoch) {
+	if o.connected || o.open == wantOpen || wantOpen && !isOutdatedIn(o.guest, epoch) {
 		return
 	}
 	o.setOpen(wantOpen)
@@ -204,10 +205,10 @@ func (o *OutputBuffer) onReplicaOutdated(epoch uint64) {
 // ruleOutFastFailover waits until the partner cannot take the guest over while this node has a lease. No checkpoint may be
 // in progress.
 func (o *OutputBuffer) ruleOutFastFailover(ctx context.Context, epoch uint64) error {
-	guest := o.primary.guest
+	guest := o.guest
 	o.mu.Lock()
 	o.forgetCheckpoints()
-	guest.ReportOutputGate(o.primary.host.Runner.Core, epoch, false, true)
+	guest.ReportOutputGate(o.host.Runner.Core, epoch, false, true)
 	o.mu.Unlock()
 	return guest.Await(ctx, func(now *state.State) bool { return !now.MayFailOverFast() })
 }
@@ -225,7 +226,7 @@ func (o *OutputBuffer) setOpen(wantOpen bool) {
 	o.open = wantOpen
 	o.forgetCheckpoints()
 	o.adjustGate()
-	o.primary.guest.WakeWaiters() // see awaitsFallBackToBoot
+	o.guest.WakeWaiters() // see awaitsFallBackToBoot
 }
 
 // forgetCheckpoints ends the promises that rest on the checkpoints so far. o.mu must be held.
@@ -283,7 +284,7 @@ func (o *OutputBuffer) detachGate(ctx context.Context, gate *vm.OutputBuffer) er
 	o.gate = nil
 	o.forgetCheckpoints()
 	o.mu.Unlock()
-	if now := o.primary.guest.State(); !o.mustKeepGate(&now) {
+	if now := o.guest.State(); !o.mustKeepGate(&now) {
 		ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 		defer cancel()
 		gate.Flush(ctx)
@@ -316,7 +317,7 @@ func (o *OutputBuffer) run(ctx context.Context, m *state.Machine) {
 			o.runGate(ctx, m)
 			continue
 		}
-		now, changed := o.primary.guest.Watch() // not Await, whose condition must not take o.mu
+		now, changed := o.guest.Watch() // not Await, whose condition must not take o.mu
 		if now.MustBufferOutput() {
 			continue
 		}
@@ -333,21 +334,21 @@ func (o *OutputBuffer) run(ctx context.Context, m *state.Machine) {
 				m.StartupOutputBuffer = nil
 			}
 			if err := vm.StopOutputBuffering(ctx, m.Machine); err != nil {
-				o.primary.guest.Log.Warn("cannot turn off output buffering; retrying", "error", err)
+				o.guest.Log.Warn("cannot turn off output buffering; retrying", "error", err)
 				wait.Sleep(ctx, time.Second)
 				continue
 			}
 			installed = false
-			o.primary.host.Alarms.RaiseOrClear(alarmOutput, o.primary.guest.Name(), false, "")
+			o.host.Alarms.RaiseOrClear(alarmOutput, o.guest.Name(), false, "")
 		}
-		_ = o.primary.guest.Await(ctx, func(now *state.State) bool { return now.MustBufferOutput() })
+		_ = o.guest.Await(ctx, func(now *state.State) bool { return now.MustBufferOutput() })
 	}
 }
 
 // runGate installs a packet buffer (gate) and operates it until QEMU closes it or output buffering
 // is turned off.
 func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
-	guest, alarms := o.primary.guest, o.primary.host.Alarms
+	guest, alarms := o.guest, o.host.Alarms
 	o.onReplicaOutdated(m.Epoch)
 	nics := m.Spec().NICs
 	now := guest.State()
@@ -392,7 +393,7 @@ func (o *OutputBuffer) runGate(ctx context.Context, m *state.Machine) {
 func (o *OutputBuffer) controlGate(ctx context.Context, epoch uint64, hasBypass bool) {
 	var logged int64
 	for ctx.Err() == nil {
-		now, changed := o.primary.guest.Watch()
+		now, changed := o.guest.Watch()
 		if !o.mustKeepGate(&now) || (now.MustBufferOutput() && now.IsDurable() != hasBypass) {
 			return
 		}
@@ -402,7 +403,7 @@ func (o *OutputBuffer) controlGate(ctx context.Context, epoch uint64, hasBypass 
 		o.onReplicaOutdated(epoch)
 		if dropped := o.DroppedBytes(); dropped > 2*logged { // log only when the count has doubled
 			logged = dropped
-			o.primary.guest.Log.Warn("the guest's output buffer is full; packets are dropped", "bytes", dropped)
+			o.guest.Log.Warn("the guest's output buffer is full; packets are dropped", "bytes", dropped)
 		}
 		select {
 		case <-changed:
@@ -425,8 +426,8 @@ func (o *OutputBuffer) DroppedBytes() (dropped int64) {
 // while no agent is running. That is safe because packets pass through only while no failover can
 // roll the guest back.
 func (o *OutputBuffer) onStop(ctx context.Context, m *state.Machine) {
-	guest := o.primary.guest
-	o.primary.host.Alarms.RaiseOrClear(alarmOutput, guest.Name(), false, "")
+	guest := o.guest
+	o.host.Alarms.RaiseOrClear(alarmOutput, guest.Name(), false, "")
 	if o.isOpen() {
 		o.removeFromPath(ctx, m)
 	}
@@ -440,7 +441,7 @@ func (o *OutputBuffer) removeFromPath(ctx context.Context, m *state.Machine) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), bypassTimeout)
 	defer cancel()
 	if err := vm.StopOutputBuffering(ctx, m.Machine); err != nil {
-		o.primary.guest.Log.Info("the guest's network output is dropped until an agent runs again", "reason", err)
+		o.guest.Log.Info("the guest's network output is dropped until an agent runs again", "reason", err)
 	}
 }
 

@@ -65,7 +65,7 @@ func (o *OutputBuffer) chooseRule() {
 		return
 	}
 
-	now := o.primary.guest.State()
+	now := o.guest.State()
 	followsFlushes := now.IsDurable() && !now.MustBufferAllOutput() && !now.MayFailOverFast()
 	if followsFlushes != o.followsFlushes {
 		o.followsFlushes = followsFlushes
@@ -96,7 +96,7 @@ func (o *OutputBuffer) bypassWhileNoFlushCompletes(ctx context.Context, m *state
 	isDue := !o.open && o.passesThrough() // onStop has dealt with an open gate
 	o.mu.Unlock()
 
-	now := o.primary.guest.State()
+	now := o.guest.State()
 	if isDue && !now.MustBufferAllOutput() {
 		o.removeFromPath(ctx, m)
 	}

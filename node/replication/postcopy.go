@@ -63,7 +63,7 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 	}
 	load := func(ctx context.Context, devices []byte, wasRunning bool) error {
 		hooks.Paused()
-		if refresh := s.videoRAMRefresher(m); refresh != nil {
+		if refresh := s.dirty.videoRAMRefresher(m); refresh != nil {
 			if err := refresh(ctx); err != nil {
 				return err
 			}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -28,51 +29,61 @@ type Primary struct {
 	*partnerClient
 	*localImages
 	*statusReporter
+	*tpmSaver
+	*replicaVerifier
+	*compatWatcher
+	*exitRecorder
 
-	guest *state.Guest
-	host  *Service
+	guest    *state.Guest
+	host     *Service
+	dirty    *dirtyLogCache
+	shutdown *shutdownDelayer
 
-	disks    []records.DiskSize // virtual sizes of the disks; only the Replicate goroutine uses it
-	mode     string             // protection level being replicated, with ft counted as resume; only the Replicate goroutine uses it
-	reconfig reconfigSlot
-	dirty    dirtyLogCache
-	// quiesced is set if replication ended with a completed switchover, so that QEMU was killed
-	// with no write in flight. It needs no lock: Replicate writes it, and RecordQEMUExit uses it
-	// only after Replicate has returned.
-	quiesced         bool
-	pageCacheTrusted bool        // see dropUntrustedPageCache
-	exitDelayed      atomic.Bool // QEMU stays alive after the guest's shutdown
-	// backgroundVerify is the periodic comparison of the replica with the guest, or nil if none is
-	// running.
-	backgroundVerify atomic.Pointer[backgroundJob]
-	endLink          atomic.Pointer[context.CancelCauseFunc] // ends the latest link to the replica; nil before the first
-	retired          atomic.Pointer[checkpoint.Protector]    // see retire
-	hold             atomic.Pointer[guestHold]               // nil unless the guest is held
-	lastHold         atomic.Pointer[guestHold]               // the same, until the next hold
-	keptInSync       atomic.Bool                             // the latest link began with a hold
-	copied           atomic.Pointer[copiedDisk]              // see CopyAddedDisk
-	seed             atomic.Pointer[activeSeed]
-	seeded           atomic.Pointer[string] // the node of the last completed seed
+	disks      []records.DiskSize // virtual sizes of the disks; only the Replicate goroutine uses it
+	mode       string             // protection level being replicated, with ft counted as resume; only the Replicate goroutine uses it
+	reconfig   reconfigSlot
+	endLink    atomic.Pointer[context.CancelCauseFunc] // ends the latest link to the replica; nil before the first
+	retired    atomic.Pointer[checkpoint.Protector]    // see retire
+	hold       atomic.Pointer[guestHold]               // nil unless the guest is held
+	lastHold   atomic.Pointer[guestHold]               // the same, until the next hold
+	keptInSync atomic.Bool                             // the latest link began with a hold
+	copied     atomic.Pointer[copiedDisk]              // see CopyAddedDisk
+	seed       atomic.Pointer[activeSeed]
+	seeded     atomic.Pointer[string] // the node of the last completed seed
 }
 
 // NewPrimary returns the primary for a guest. Replication starts with Replicate.
 func NewPrimary(host *Service, guest *state.Guest) *Primary {
+	pauseMu := new(sync.Mutex)
 	pacer := MigrationThrottler{guest: guest}
 	partner := &partnerClient{guest: guest, host: host}
 	images := &localImages{guest: guest, host: host}
 	status := &statusReporter{guest: guest, host: host, partner: partner}
+	tpm := &tpmSaver{guest: guest, host: host}
+	verifier := &replicaVerifier{guest: guest, host: host}
+	compat := &compatWatcher{guest: guest, host: host, partner: partner}
+	dirty := &dirtyLogCache{guest: guest, host: host}
+	exits := &exitRecorder{guest: guest}
+	shutdown := &shutdownDelayer{guest: guest, pauseMu: pauseMu, tpm: tpm}
+	output := &OutputBuffer{guest: guest, host: host, flushes: newFlushRule()}
 
 	s := &Primary{
 		guest: guest, host: host,
-		Pacer:          pacer,
-		partnerClient:  partner,
-		localImages:    images,
-		statusReporter: status,
+		Pacer:           pacer,
+		partnerClient:   partner,
+		localImages:     images,
+		statusReporter:  status,
+		tpmSaver:        tpm,
+		replicaVerifier: verifier,
+		compatWatcher:   compat,
+		dirty:           dirty,
+		exitRecorder:    exits,
+		shutdown:        shutdown,
+		Output:          output,
 	}
 	s.reconfig.guest = guest
 	s.Relocator = &DiskRelocator{primary: s, guest: guest}
-	s.Capturer = &SnapshotCapturer{primary: s, guest: guest, host: host}
-	s.Output = &OutputBuffer{primary: s, flushes: newFlushRule()}
+	s.Capturer = &SnapshotCapturer{primary: s, guest: guest, host: host, pauseMu: pauseMu}
 	return s
 }
 
@@ -96,13 +107,13 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 	s.Capturer.recoverInterrupted(ctx, m)
 	s.Relocator.recoverInterrupted(ctx, m)
 	defer task.Start(ctx, func(ctx context.Context) { s.Output.run(ctx, m) })()
-	defer task.Start(ctx, func(ctx context.Context) { s.finishShutdown(ctx, m) })()
+	defer task.Start(ctx, func(ctx context.Context) { s.shutdown.finishShutdown(ctx, m) })()
 	if !s.IsHoldingGuest() {
 		waitAfterResume(ctx, m)
 	}
-	s.exitDelayed.Store(false)
+	s.shutdown.reset()
 	for ctx.Err() == nil {
-		s.delayExit(ctx, m)
+		s.shutdown.delayExit(ctx, m)
 		s.reconcileDiskSizes(ctx, m)
 		level := mirroredLevel(s.guest)
 		if s.guest.State().Protector() != nil && (s.mode != replicationMode(level) || level == specs.ProtectNone) {

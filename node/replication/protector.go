@@ -2,11 +2,9 @@ package replication
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"path/filepath"
-	"sync"
 	"time"
 
 	"vmctl/node/events"
@@ -18,61 +16,8 @@ import (
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/guard"
-	"vmctl/vm/memory"
 	"vmctl/vm/specs"
 )
-
-// alarmTracking is raised when a running dirty page tracker fails, and cleared when QEMU exits.
-const alarmTracking = "dirty-tracking-failed"
-
-// dirtyLogCache holds the dirty log of the guest's current QEMU, shared by checkpoints and
-// snapshots.
-type dirtyLogCache struct {
-	mu      sync.Mutex
-	machine *vm.Machine
-	log     *memory.DirtyLog
-}
-
-func (s *Primary) dirtyLog(m *state.Machine) *memory.DirtyLog {
-	d := &s.dirty
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.machine != m.Machine {
-		open := func() (memory.DirtyPageTracker, error) { return m.TrackDirtyPages(s.guest.Layout.RAMPath()) }
-		pages := uint64(m.Spec().MemoryFileSize()) / memory.PageSize
-		d.machine, d.log = m.Machine, memory.NewDirtyLog(pages, open, func(reason error) { s.onTrackingFailed(m, reason) })
-	}
-	return d.log
-}
-
-func (s *Primary) onTrackingFailed(m *state.Machine, reason error) {
-	if errors.Is(reason, memory.ErrMissedWrite) {
-		reason = errors.Join(reason, m.MarkDirtyTrackingUnreliable())
-	}
-	name, why := s.guest.Name(), events.JoinLines(reason.Error())
-	s.host.Journal.Record(events.Warning, "memory-compared", name, "every checkpoint hashes all memory of the guest from now on: "+why)
-	text := fmt.Sprintf("dirty page tracking of %s has failed: %s. Checkpoints hash all of its memory, "+
-		"which repairs the replica and lengthens the pauses, until the guest is restarted or migrated. "+
-		"Take a new snapshot or backup if you rely on the memory of recent ones", name, why)
-	s.host.Alarms.RaiseOrClear(alarmTracking, name, true, text)
-}
-
-// videoRAMRefresher returns a function that copies the guest's video memory into its RAM file, or nil
-// if the guest has no video memory.
-func (s *Primary) videoRAMRefresher(m *state.Machine) func(context.Context) error {
-	if m.Spec().VideoMemory() == 0 {
-		return nil
-	}
-	log := s.dirtyLog(m)
-	written := func(offset int64) { log.MarkDirty(memory.PageRun{First: uint64(offset) / memory.PageSize, Count: 1}) }
-	return func(ctx context.Context) error {
-		err := m.RefreshVRAMCopy(ctx, s.guest.Layout.RAMPath(), written)
-		if errors.Is(err, vm.ErrVideoMemoryUnmapped) {
-			return fmt.Errorf("%w: %w", checkpoint.ErrCaptureNotReady, err)
-		}
-		return err
-	}
-}
 
 // Timeouts for starting new mirrors and for checking whether existing mirrors can be adopted.
 const (
@@ -168,8 +113,8 @@ func (s *Primary) CloseProtector() {
 		return
 	}
 	s.guest.SetProtector(nil)
-	s.onReplicaRepaired(nil)
-	s.quiesced = protector.HasSwitchedOver()
+	s.replicaVerifier.onReplicaRepaired(nil)
+	s.exitRecorder.setQuiesced(protector.HasSwitchedOver())
 	if err := protector.Close(); err != nil {
 		s.guest.Log.Warn("cannot stop the protection cleanly", "error", err)
 	}
@@ -276,7 +221,7 @@ func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.Pro
 		config.PeerSkipsRounds = func() bool { return s.host.Peers.Info(s.partnerClient.ReplicaNode()).KeepsWrites }
 		config.ClockLag = m.GuestClockLostTime
 		config.Connections = func() []byte { return m.Connections.Load().EncodedConnections() } // m.Connections is set before the first checkpoint
-		config.DirtyPageLog, config.SyncVideoRAM = s.dirtyLog(m), s.videoRAMRefresher(m)
+		config.DirtyPageLog, config.SyncVideoRAM = s.dirty.dirtyLog(m), s.dirty.videoRAMRefresher(m)
 	}
 	return config
 }

@@ -21,8 +21,14 @@ const tpmSaveInterval = 100 * time.Millisecond
 // tpmSaveTimeout limits the saving of the TPM state of a stopped guest.
 const tpmSaveTimeout = 30 * time.Second
 
+// tpmSaver copies the state of the guest's TPM to its TPM disk, which is replicated like any other.
+type tpmSaver struct {
+	guest *state.Guest
+	host  *Service
+}
+
 // PersistTPM periodically saves the guest's TPM state to its TPM disk, until ctx is done.
-func (s *Primary) PersistTPM(ctx context.Context, m *state.Machine) {
+func (s *tpmSaver) PersistTPM(ctx context.Context, m *state.Machine) {
 	if !m.Spec().HasTPM() {
 		return
 	}
@@ -36,7 +42,7 @@ func (s *Primary) PersistTPM(ctx context.Context, m *state.Machine) {
 	})
 }
 
-func (s *Primary) saveTPM(ctx context.Context, m *state.Machine) error {
+func (s *tpmSaver) saveTPM(ctx context.Context, m *state.Machine) error {
 	d, ok := m.Spec().TPMDisk()
 	if !ok {
 		return nil
@@ -46,15 +52,15 @@ func (s *Primary) saveTPM(ctx context.Context, m *state.Machine) error {
 
 // SaveTPMAfterExit saves the last changes of the TPM after its QEMU has exited, so that a backup or a
 // migration of the stopped guest has them. Call it after RecordQEMUExit.
-func (s *Primary) SaveTPMAfterExit(ctx context.Context) { s.saveTPMOfStoppedGuest(ctx, true) }
+func (s *tpmSaver) SaveTPMAfterExit(ctx context.Context) { s.saveTPMOfStoppedGuest(ctx, true) }
 
 // SaveTPMAfterUnobservedExit is like SaveTPMAfterExit, but first checks that swtpm's state is not
 // left over from an earlier run. Call it after RecordUnobservedQEMUExit.
-func (s *Primary) SaveTPMAfterUnobservedExit(ctx context.Context) {
+func (s *tpmSaver) SaveTPMAfterUnobservedExit(ctx context.Context) {
 	s.saveTPMOfStoppedGuest(ctx, false)
 }
 
-func (s *Primary) saveTPMOfStoppedGuest(ctx context.Context, justRan bool) {
+func (s *tpmSaver) saveTPMOfStoppedGuest(ctx context.Context, justRan bool) {
 	st, dir, ledger := s.guest.State(), s.guest.Layout.TPMStateDir(), s.guest.Ledger()
 	d, ok := s.guest.Spec().TPMDisk()
 	changesHands := !st.IsOwner() || st.PendingFailover() != nil || st.LocalState().SwitchoverEpoch == st.Epoch() || st.LocalState().SwitchedOver != nil
@@ -83,7 +89,7 @@ func (s *Primary) saveTPMOfStoppedGuest(ctx context.Context, justRan bool) {
 	}
 }
 
-func (s *Primary) readTPMDisk(ctx context.Context, d specs.Disk) ([]byte, error) {
+func (s *tpmSaver) readTPMDisk(ctx context.Context, d specs.Disk) ([]byte, error) {
 	if err := s.host.Runner.CheckDiskBackingFilesAllowed(s.guest, d); err != nil {
 		return nil, err
 	}
@@ -94,7 +100,7 @@ func (s *Primary) readTPMDisk(ctx context.Context, d specs.Disk) ([]byte, error)
 	return s.host.qemuImg(s.guest).ReadContents(ctx, file.Path, file.Format, s.guest.Layout.Runtime)
 }
 
-func (s *Primary) reportUnsavedTPM(err error) {
+func (s *tpmSaver) reportUnsavedTPM(err error) {
 	name := s.guest.Name()
 	text := fmt.Sprintf("%s would boot on another host with an older state of its TPM; this is tried again while it runs here: %s",
 		name, events.JoinLines(err.Error()))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"vmctl/node/events"
@@ -32,10 +33,18 @@ type backgroundJob struct {
 	done   chan struct{}
 }
 
+// replicaVerifier compares the guest with its replica, and follows the repair of what differs.
+type replicaVerifier struct {
+	guest *state.Guest
+	host  *Service
+
+	background atomic.Pointer[backgroundJob] // the periodic comparison, or nil if none is running
+}
+
 // VerifyReplica compares the guest's disks and memory with the replica, and waits until any
 // differences are repaired. If inBackground is set, it idles half of the time to spare the disks
 // and the link, and a foreground verification preempts it.
-func (s *Primary) VerifyReplica(ctx context.Context, onProgress func(model.Verification), inBackground bool) (model.Verification, error) {
+func (s *replicaVerifier) VerifyReplica(ctx context.Context, onProgress func(model.Verification), inBackground bool) (model.Verification, error) {
 	now, name := s.guest.State(), s.guest.Name()
 	switch {
 	case now.Record().Spec.Protection.Level == specs.ProtectNone:
@@ -53,9 +62,9 @@ func (s *Primary) VerifyReplica(ctx context.Context, onProgress func(model.Verif
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithCancel(ctx)
 		job := &backgroundJob{cancel, make(chan struct{})}
-		s.backgroundVerify.Store(job)
-		defer func() { cancel(); s.backgroundVerify.Store(nil); close(job.done) }()
-	} else if other := s.backgroundVerify.Load(); other != nil { // a user's verification takes priority
+		s.background.Store(job)
+		defer func() { cancel(); s.background.Store(nil); close(job.done) }()
+	} else if other := s.background.Load(); other != nil { // a user's verification takes priority
 		other.cancel()
 		<-other.done
 	}
@@ -72,7 +81,7 @@ func (s *Primary) VerifyReplica(ctx context.Context, onProgress func(model.Verif
 	}, inBackground)
 }
 
-func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report func(model.Verification), inBackground bool) (model.Verification, error) {
+func (s *replicaVerifier) verify(ctx context.Context, p *checkpoint.Protector, report func(model.Verification), inBackground bool) (model.Verification, error) {
 	name, began := s.guest.Name(), time.Now()
 	v := model.Verification{VM: name, State: model.VerifyComparing, Time: model.Time{Time: began}}
 	var lastReport time.Time
@@ -120,7 +129,7 @@ func (s *Primary) verify(ctx context.Context, p *checkpoint.Protector, report fu
 }
 
 // verifyMemory compares the guest's memory with the replica's and adds the result to v.
-func (s *Primary) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *model.Verification, report func(model.Verification), inBackground bool) error {
+func (s *replicaVerifier) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *model.Verification, report func(model.Verification), inBackground bool) error {
 	lastReport, step := time.Now(), time.Now()
 	found, err := p.VerifyMemory(ctx, func(now checkpoint.MemoryVerifyResult) {
 		if inBackground {
@@ -150,7 +159,7 @@ func (s *Primary) verifyMemory(ctx context.Context, p *checkpoint.Protector, v *
 
 // awaitRepair waits until the replica is in sync again. The protector performs the resync and the
 // checkpoint, and continues even if the caller stops waiting.
-func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *model.Verification, report func(model.Verification)) error {
+func (s *replicaVerifier) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *model.Verification, report func(model.Verification)) error {
 	ticker := time.NewTicker(verifyProgressInterval)
 	defer ticker.Stop()
 	for {
@@ -174,7 +183,7 @@ func (s *Primary) awaitRepair(ctx context.Context, p *checkpoint.Protector, v *m
 }
 
 // onReplicaDiffers raises the alarm for a replica that differs and is being repaired.
-func (s *Primary) onReplicaDiffers(ranges []mirror.DiskRange) {
+func (s *replicaVerifier) onReplicaDiffers(ranges []mirror.DiskRange) {
 	name := s.guest.Name()
 	s.guest.MarkReplicaDiffers()
 	text := fmt.Sprintf("the replica of %s was complete, but differs from the disks: %s. The replica is outdated now, and all data is compared again",
@@ -184,7 +193,7 @@ func (s *Primary) onReplicaDiffers(ranges []mirror.DiskRange) {
 
 // onReplicaRepaired clears alarmDiffers when the replica is in sync again. It is called with a nil
 // protector when replication ends.
-func (s *Primary) onReplicaRepaired(p *checkpoint.Protector) {
+func (s *replicaVerifier) onReplicaRepaired(p *checkpoint.Protector) {
 	if !s.guest.ClearReplicaDiffers() {
 		return
 	}
@@ -212,7 +221,7 @@ func rangesText(ranges []mirror.DiskRange) string {
 	return strings.Join(parts, ", ")
 }
 
-func (s *Primary) storeVerification(v model.Verification) error {
+func (s *replicaVerifier) storeVerification(v model.Verification) error {
 	record := records.ReplicaVerification{
 		Time: v.Time.Time, State: v.State, Compared: v.ComparedBytes,
 		Differed: v.DifferedBytes, Repaired: v.RepairedBytes, Unsettled: v.UnsettledBytes,
@@ -228,7 +237,7 @@ func (s *Primary) storeVerification(v model.Verification) error {
 }
 
 // LastVerification returns the last verification completed on this node, or nil if there is none.
-func (s *Primary) LastVerification() *model.Verification {
+func (s *replicaVerifier) LastVerification() *model.Verification {
 	var row store.Row[records.ReplicaVerification]
 	err := s.host.DB.View(func(tx *store.Tx) (err error) {
 		row, err = records.Verifications.Get(tx, s.guest.ID)
