@@ -35,7 +35,7 @@ type copiedDisk struct {
 // CopyAddedDisk copies a disk that newSpec adds to the partner, if that keeps the replica in sync. The copy counts until
 // ForgetAddedDisk is called. Without one, the addition outdates the replica.
 func (s *Primary) CopyAddedDisk(ctx context.Context, newSpec specs.Spec, d specs.Disk) {
-	if !s.host.Peers.IsReachable(s.partnerClient.ReplicaNode()) || !s.host.Peers.Info(s.partnerClient.ReplicaNode()).KeepsWrites || !s.mayKeepInSync(ctx) {
+	if !s.host.Peers.IsReachable(s.partnerClient.ReplicaNode()) || !s.host.Peers.Info(s.partnerClient.ReplicaNode()).KeepsWrites || !s.eligibility.mayKeepInSync(ctx) {
 		return
 	}
 	checkUnwritten := s.guest.WatchForWriters(d)

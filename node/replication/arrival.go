@@ -15,10 +15,10 @@ import (
 
 // HoldArrival has Replicate continue a guest that Secondary.Promote has resumed with stopped CPUs. Nothing else may use m until
 // AwaitEndOfHold has returned.
-func (s *Primary) HoldArrival(ctx context.Context, m *state.Machine) {
-	s.statusReporter.beginAttempt(state.Connecting)
-	s.Output.onCheckpointDropped()
-	s.beginHold(&guestHold{isArrival: true, unlock: func() {}, resume: func() {
+func (s *guestHolder) HoldArrival(ctx context.Context, m *state.Machine) {
+	s.status.beginAttempt(state.Connecting)
+	s.output.onCheckpointDropped()
+	s.hold.beginHold(&guestHold{isArrival: true, unlock: func() {}, resume: func() {
 		var err error
 		if m.RunStateAfterHold == vm.StateRunning {
 			err = m.ResumeCPUs(ctx)
@@ -34,15 +34,15 @@ func (s *Primary) HoldArrival(ctx context.Context, m *state.Machine) {
 		}
 	}})
 	if s.guest.State().Record().OwnProtection().Level == specs.ProtectNone { // its migration ends here, and with it the source's right to take it back
-		s.abandonHold(ctx, errors.New("it is not protected"))
-		s.AwaitEndOfHold(ctx, m)
+		s.eligibility.abandonHold(ctx, errors.New("it is not protected"))
+		s.hold.AwaitEndOfHold(ctx, m)
 	}
 }
 
 // endArrival continues a guest that has just arrived, whose mirrors have started. It reports whether the next link must find
 // the source's disks equal.
-func (s *Primary) endArrival() bool {
-	if h := s.hold.Load(); h == nil || !h.isArrival {
+func (s *holdSlot) endArrival() bool {
+	if h := s.active.Load(); h == nil || !h.isArrival {
 		return false
 	}
 	s.releaseGuest()
@@ -51,15 +51,15 @@ func (s *Primary) endArrival() bool {
 
 // awaitArrival waits until a released guest has continued. That happens in the background, because QEMU first rewrites the
 // flash of a UEFI guest, and that write waits until the link is up or the replica is outdated.
-func (s *Primary) awaitArrival() {
-	h := s.lastHold.Load()
+func (s *holdSlot) awaitArrival() {
+	h := s.last.Load()
 	if h != nil && h.isArrival {
 		<-h.ended
 	}
 }
 
 // onDisksInSync lets a held guest continue before the first checkpoint.
-func (s *Primary) onDisksInSync() {
+func (s *holdSlot) onDisksInSync() {
 	s.releaseGuest()
 	s.awaitArrival()
 }

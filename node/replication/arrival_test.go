@@ -8,7 +8,7 @@ import (
 // TestArrivalDoesNotBlockItsLink checks a guest that can continue only once its link is up, as one with UEFI.
 func TestArrivalDoesNotBlockItsLink(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var s Primary
+		var s holdSlot
 		linkUp := make(chan struct{})
 		isRunning := false
 		s.beginHold(&guestHold{isArrival: true, unlock: func() {}, resume: func() {

@@ -31,11 +31,28 @@ import (
 // SnapshotCapturer takes point-in-time captures of one guest for snapshots and backups, one at a
 // time.
 type SnapshotCapturer struct {
-	primary *Primary
 	guest   *state.Guest
 	host    *Service
+	pauseMu *sync.Mutex
 
-	pauseMu  *sync.Mutex // serializes captures, hotplugs and the start of replication
+	shutdown interface {
+		delayExit(ctx context.Context, m *state.Machine)
+	}
+	images interface {
+		openOfflineDisk(ctx context.Context, d specs.Disk, socket string, shared bool) (opened offlineDisk, err error)
+		diskFiles() (paths []string)
+	}
+	dirty interface {
+		dirtyLog(m *state.Machine) *memory.DirtyLog
+		videoRAMRefresher(m *state.Machine) func(context.Context) error
+	}
+	output interface {
+		ConfirmOwnership(ctx context.Context, m *state.Machine) error
+	}
+	eligibility interface {
+		markOutdated(ctx context.Context) error
+	}
+
 	baseline atomic.Pointer[memory.SnapshotPageHashes]
 
 	recoveryMu sync.Mutex
@@ -82,7 +99,7 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 	capture = &SnapshotCapture{capturer: s, machine: m, id: id}
 	defer func() {
 		if err == nil {
-			err = s.primary.Output.ConfirmOwnership(ctx, m)
+			err = s.output.ConfirmOwnership(ctx, m)
 		}
 		if err != nil {
 			err = errors.Join(err, capture.Close(ctx))
@@ -120,11 +137,11 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 	config := checkpoint.CaptureConfig{
 		UUID: s.guest.ID, Machine: m, SequenceCounterPath: filepath.Join(layout.State, "sequence"),
 		PauseSerializer: s.host.pauses, Log: s.guest.Log, CaptureOptions: take,
-		DiskFiles: s.primary.diskFiles,
+		DiskFiles: s.images.diskFiles,
 	}
 	if withMemory {
 		config.RAMPath, config.RAMSize, config.PID = layout.RAMPath(), int64(spec.MemoryFileSize()), m.Guard().QEMUPID()
-		config.DirtyPageLog, config.SyncVideoRAM = s.primary.dirty.dirtyLog(m), s.primary.dirty.videoRAMRefresher(m)
+		config.DirtyPageLog, config.SyncVideoRAM = s.dirty.dirtyLog(m), s.dirty.videoRAMRefresher(m)
 	}
 	capture.GuestCapture, err = checkpoint.CaptureWithoutProtector(ctx, config)
 	return capture, err
@@ -177,7 +194,7 @@ func (i *SnapshotCapture) WaitUntilInvalid(ctx context.Context) error {
 // OpenDisk opens the captured content of the disk with the given index.
 func (i *SnapshotCapture) OpenDisk(ctx context.Context, diskIndex int) (view snapshot.PointInTimeDiskReader, err error) {
 	if i.machine == nil {
-		opened, err := i.capturer.primary.openOfflineDisk(ctx, i.capturer.guest.Spec().Disks[diskIndex], filepath.Join(i.dir, strconv.Itoa(diskIndex)), true)
+		opened, err := i.capturer.images.openOfflineDisk(ctx, i.capturer.guest.Spec().Disks[diskIndex], filepath.Join(i.dir, strconv.Itoa(diskIndex)), true)
 		return snapshot.PointInTimeDiskReader{View: opened.Client}, err
 	}
 	socket := run.NBDExportSocket(i.capturer.guest.Layout)
@@ -242,7 +259,7 @@ func (i *SnapshotCapture) MarkStoredAsSnapshot(ctx context.Context) error {
 	if i.machine == nil {
 		return err
 	}
-	i.capturer.primary.shutdown.delayExit(ctx, i.machine)
+	i.capturer.shutdown.delayExit(ctx, i.machine)
 	if p := i.capturer.guest.State().Protector(); p != nil && slices.Contains(i.capturer.guest.Ledger().SnapshotIDsForPartner(), i.id) {
 		p.StartReplicaChangeTracking()
 	}
@@ -279,7 +296,7 @@ func (s *SnapshotCapturer) recoverInterrupted(ctx context.Context, m *state.Mach
 	if m.StartedByPreviousAgent && s.guest.Spec().Protection.Level != specs.ProtectNone {
 		// Mark the replica outdated so that mirrored writes complete without the partner. QEMU's
 		// monitor would block while such writes are pending.
-		if err := s.primary.markOutdated(ctx); err != nil {
+		if err := s.eligibility.markOutdated(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 		}
 	}

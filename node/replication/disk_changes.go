@@ -62,7 +62,7 @@ func storeHardware(g *state.Guest, spec specs.Spec) error {
 // ChangeStoppedDisks prepares the replica of a stopped guest for newSpec, which adds or removes a disk. It marks the replica
 // outdated unless that can stay in sync, in which case it also stores the spec. The caller must hold the guest's step lock.
 func (s *Primary) ChangeStoppedDisks(ctx context.Context, newSpec specs.Spec) error {
-	if s.hasPartnerAddedDisks(newSpec) && s.mayKeepInSync(ctx) && s.localImages.checkImagesUnedited(ctx) == nil {
+	if s.hasPartnerAddedDisks(newSpec) && s.eligibility.mayKeepInSync(ctx) && s.localImages.checkImagesUnedited(ctx) == nil {
 		err := s.changeStoppedDisksInSync(ctx, newSpec)
 		if err == nil {
 			return nil
@@ -76,7 +76,7 @@ func (s *Primary) ChangeStoppedDisks(ctx context.Context, newSpec specs.Spec) er
 // later disk of that name would inherit its content. The caller must hold the guest's step lock.
 func (s *Primary) TrimStoppedReplica(ctx context.Context) error {
 	now := s.guest.State()
-	if !now.IsStoppedAndIdle() || !s.mayKeepInSync(ctx) { // the next link gives the replica its disks
+	if !now.IsStoppedAndIdle() || !s.eligibility.mayKeepInSync(ctx) { // the next link gives the replica its disks
 		return nil
 	}
 	s.partnerClient.awaitFirstContact(ctx)
@@ -98,7 +98,7 @@ func (s *Primary) changeStoppedDisksInSync(ctx context.Context, newSpec specs.Sp
 	if err != nil {
 		return err
 	}
-	if err := s.fallBackToBoot(ctx); err != nil {
+	if err := s.eligibility.fallBackToBoot(ctx); err != nil {
 		return err
 	}
 	if err := s.createReplicaDisks(ctx, sizes, newSpec); err != nil {

@@ -25,7 +25,7 @@ const resizeTimeout = 10 * time.Second
 func (s *Primary) GrowDisk(ctx context.Context, m *state.Machine, diskIndex int, newSize int64) error {
 	why := fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large", s.guest.Spec().Disks[diskIndex].Name)
 	grow := func(ctx context.Context) error { return s.growUnmirrored(ctx, m, diskIndex, newSize) }
-	return s.reconfigure(ctx, m, &reconfiguration{reason: why, do: grow, keepsReplica: true})
+	return s.reconfigSlot.reconfigure(ctx, m, &reconfiguration{reason: why, do: grow, keepsReplica: true})
 }
 
 // growUnmirrored enlarges a disk that has no mirror. It marks the replica outdated unless the guest is held,
@@ -34,7 +34,7 @@ func (s *Primary) GrowDisk(ctx context.Context, m *state.Machine, diskIndex int,
 func (s *Primary) growUnmirrored(ctx context.Context, m *state.Machine, i int, size int64) error {
 	ctx, cancel := context.WithTimeout(ctx, resizeTimeout)
 	defer cancel()
-	if err := s.outdateUnlessHeld(ctx); err != nil {
+	if err := s.eligibility.outdateUnlessHeld(ctx); err != nil {
 		return err
 	}
 	if err := m.GrowDisk(ctx, i, s.guest.DiskFile(s.guest.Spec().Disks[i]), size); err != nil {

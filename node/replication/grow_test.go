@@ -159,8 +159,8 @@ func TestGrowsBetweenProtectors(t *testing.T) {
 	// Without a running Replicate the request times out and is withdrawn.
 	timeoutCtx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 	defer cancel()
-	if err := s.GrowDisk(timeoutCtx, s.m, 0, int64(8*specs.MiB)); !errors.Is(err, context.DeadlineExceeded) || s.reconfig.pending.Load() != nil {
-		t.Errorf("when no protector handles the request: %v, still pending %v", err, s.reconfig.pending.Load())
+	if err := s.GrowDisk(timeoutCtx, s.m, 0, int64(8*specs.MiB)); !errors.Is(err, context.DeadlineExceeded) || s.reconfigSlot.pending.Load() != nil {
+		t.Errorf("when no protector handles the request: %v, still pending %v", err, s.reconfigSlot.pending.Load())
 	}
 }
 

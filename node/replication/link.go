@@ -39,7 +39,7 @@ func (s *Primary) watchForBetterPath(ctx context.Context, remote *atomic.Pointer
 // reported like the one after a guest's start, without a warning.
 func (s *Primary) leavePath(ctx context.Context, m *state.Machine) {
 	s.statusReporter.beginAttempt(state.Connecting)
-	if err := s.markOutdated(ctx); err != nil {
+	if err := s.eligibility.markOutdated(ctx); err != nil {
 		s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 	}
 	s.Output.onReplicaOutdated(m.Epoch)
@@ -51,9 +51,9 @@ func (s *Primary) leavePath(ctx context.Context, m *state.Machine) {
 func (s *Primary) replicateOnce(ctx context.Context, m *state.Machine, p *checkpoint.Protector, mustBeEqual bool) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	hold := s.hold.Load()
+	hold := s.holdSlot.current()
 	s.keptInSync.Store(hold != nil || mustBeEqual)
-	defer task.Start(ctx, func(ctx context.Context) { s.expireHold(ctx, p, fail) })()
+	defer task.Start(ctx, func(ctx context.Context) { s.holdSlot.expireHold(ctx, p.MirrorState, fail) })()
 	if hold == nil {
 		s.statusReporter.beginAttempt(state.Connecting)
 	}
@@ -114,7 +114,7 @@ func (s *Primary) openReplication(ctx context.Context, m *state.Machine, purpose
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err
 	}
-	now, isHeld := s.guest.State(), s.IsHoldingGuest()
+	now, isHeld := s.guest.State(), s.holdSlot.IsHoldingGuest()
 	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
 		Seat: now.Seat(), Epoch: m.Epoch, Disks: s.disks, From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.partnerClient.replicaPools(),
 		InSync: isHeld || mustBeEqual, Alteration: s.guest.Ledger().LastAlteration(),

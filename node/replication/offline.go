@@ -37,7 +37,7 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 		s.guest.Log.Info("the replica is outdated during its resync", "reason", err)
 	}
 	// Mark the replica outdated before the copy: the user may start the guest before that is complete.
-	if err := s.markOutdated(ctx); err != nil {
+	if err := s.eligibility.markOutdated(ctx); err != nil {
 		return err
 	}
 	return s.resyncStopped(ctx, sizes, false, progress)
@@ -45,7 +45,7 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 
 // mayKeepStoppedInSync is mayKeepInSync for a stopped guest. If it returns true, the partner has dropped its checkpoint.
 func (s *Primary) mayKeepStoppedInSync(ctx context.Context) bool {
-	return s.guest.State().LocalState().Restore == nil && s.mayKeepInSync(ctx) && s.localImages.checkImagesUnedited(ctx) == nil && s.fallBackToBoot(ctx) == nil
+	return s.guest.State().LocalState().Restore == nil && s.eligibility.mayKeepInSync(ctx) && s.localImages.checkImagesUnedited(ctx) == nil && s.eligibility.fallBackToBoot(ctx) == nil
 }
 
 // resyncStopped does the work of ResyncStoppedGuest. If isEligible is set, the replica is not outdated, and is resynced like
@@ -105,7 +105,7 @@ func (s *Primary) copyOffline(ctx context.Context, disks []specs.Disk, sizes []r
 	var isDone atomic.Bool
 	var copier *mirror.Replicator
 	options := mirror.Options{
-		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, MarkReplicaOutdated: s.markOutdated,
+		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, MarkReplicaOutdated: s.eligibility.markOutdated,
 		RateLimit: s.Pacer.diskRate, Ledger: diskLedger,
 		MarkReplicaInSync: func(ctx context.Context) error {
 			copier.AwaitFirstDataGeneration(ctx) // both ledgers must store a common generation ID, or migrating back needs a full resync

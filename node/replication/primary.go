@@ -33,19 +33,19 @@ type Primary struct {
 	*replicaVerifier
 	*compatWatcher
 	*exitRecorder
+	*holdSlot
+	*guestHolder
+	*reconfigSlot
 
-	guest    *state.Guest
-	host     *Service
-	dirty    *dirtyLogCache
-	shutdown *shutdownDelayer
+	guest       *state.Guest
+	host        *Service
+	dirty       *dirtyLogCache
+	shutdown    *shutdownDelayer
+	eligibility *failoverEligibility
 
-	disks      []records.DiskSize // virtual sizes of the disks; only the Replicate goroutine uses it
-	mode       string             // protection level being replicated, with ft counted as resume; only the Replicate goroutine uses it
-	reconfig   reconfigSlot
+	disks      []records.DiskSize                      // virtual sizes of the disks; only the Replicate goroutine uses it
+	mode       string                                  // protection level being replicated, with ft counted as resume; only the Replicate goroutine uses it
 	endLink    atomic.Pointer[context.CancelCauseFunc] // ends the latest link to the replica; nil before the first
-	retired    atomic.Pointer[checkpoint.Protector]    // see retire
-	hold       atomic.Pointer[guestHold]               // nil unless the guest is held
-	lastHold   atomic.Pointer[guestHold]               // the same, until the next hold
 	keptInSync atomic.Bool                             // the latest link began with a hold
 	copied     atomic.Pointer[copiedDisk]              // see CopyAddedDisk
 	seed       atomic.Pointer[activeSeed]
@@ -54,7 +54,7 @@ type Primary struct {
 
 // NewPrimary returns the primary for a guest. Replication starts with Replicate.
 func NewPrimary(host *Service, guest *state.Guest) *Primary {
-	pauseMu := new(sync.Mutex)
+	pauseMu := new(sync.Mutex) // serializes captures, hotplugs, holds and the start of replication
 	pacer := MigrationThrottler{guest: guest}
 	partner := &partnerClient{guest: guest, host: host}
 	images := &localImages{guest: guest, host: host}
@@ -66,8 +66,20 @@ func NewPrimary(host *Service, guest *state.Guest) *Primary {
 	exits := &exitRecorder{guest: guest}
 	shutdown := &shutdownDelayer{guest: guest, pauseMu: pauseMu, tpm: tpm}
 	output := &OutputBuffer{guest: guest, host: host, flushes: newFlushRule()}
+	hold := &holdSlot{}
+	eligibility := &failoverEligibility{guest: guest, host: host, partner: partner, output: output, hold: hold}
+	holder := &guestHolder{
+		guest: guest, host: host, pauseMu: pauseMu,
+		partner: partner, status: status, output: output, hold: hold, eligibility: eligibility,
+	}
+	reconfig := &reconfigSlot{guest: guest, hold: hold, eligibility: eligibility, holder: holder}
+	capturer := &SnapshotCapturer{
+		guest: guest, host: host, pauseMu: pauseMu,
+		shutdown: shutdown, images: images, dirty: dirty, output: output, eligibility: eligibility,
+	}
+	relocator := &DiskRelocator{guest: guest, host: host, eligibility: eligibility}
 
-	s := &Primary{
+	return &Primary{
 		guest: guest, host: host,
 		Pacer:           pacer,
 		partnerClient:   partner,
@@ -80,11 +92,13 @@ func NewPrimary(host *Service, guest *state.Guest) *Primary {
 		exitRecorder:    exits,
 		shutdown:        shutdown,
 		Output:          output,
+		holdSlot:        hold,
+		eligibility:     eligibility,
+		guestHolder:     holder,
+		reconfigSlot:    reconfig,
+		Capturer:        capturer,
+		Relocator:       relocator,
 	}
-	s.reconfig.guest = guest
-	s.Relocator = &DiskRelocator{primary: s, guest: guest}
-	s.Capturer = &SnapshotCapturer{primary: s, guest: guest, host: host, pauseMu: pauseMu}
-	return s
 }
 
 // Range of the backoff between attempts to connect to the partner's replica.
@@ -100,15 +114,15 @@ const (
 func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 	defer s.Output.bypassWhileNoFlushCompletes(ctx, m)
 	defer s.CloseProtector() // adopting a QEMU may have created a protector already, so close it even if the loop never runs
-	defer s.awaitArrival()
-	defer s.endHold(false)
+	defer s.holdSlot.awaitArrival()
+	defer s.holdSlot.endHold(false)
 	defer s.host.clearAlarms(s.guest, alarmTracking)
 	s.completeHotplug(ctx, m)
 	s.Capturer.recoverInterrupted(ctx, m)
 	s.Relocator.recoverInterrupted(ctx, m)
 	defer task.Start(ctx, func(ctx context.Context) { s.Output.run(ctx, m) })()
 	defer task.Start(ctx, func(ctx context.Context) { s.shutdown.finishShutdown(ctx, m) })()
-	if !s.IsHoldingGuest() {
+	if !s.holdSlot.IsHoldingGuest() {
 		waitAfterResume(ctx, m)
 	}
 	s.shutdown.reset()
@@ -125,30 +139,29 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 		}
 		stop := task.Start(ctx, func(ctx context.Context) {
 			if level == specs.ProtectNone {
-				s.abandonHold(ctx, errors.New("it is not protected any more"))
+				s.eligibility.abandonHold(ctx, errors.New("it is not protected any more"))
 				storePromotion(s.guest)
 				s.runUnprotected(ctx, m)
 			} else {
 				s.runProtected(ctx, m)
 			}
 		})
-		s.AwaitEndOfHold(ctx, m)
+		s.holdSlot.AwaitEndOfHold(ctx, m)
 		if s.guest.Await(ctx, func(now *state.State) bool {
-			isRetired := now.Protector() != nil && now.Protector() == s.retired.Load()
-			return replicationMode(now.MirroredLevel()) != replicationMode(level) || s.reconfig.pending.Load() != nil || isRetired
+			return replicationMode(now.MirroredLevel()) != replicationMode(level) || s.reconfigSlot.isDue(now)
 		}) == nil {
-			s.holdForChange(ctx, m)
+			s.reconfigSlot.holdIfPossible(ctx, m)
 		}
 		stop()
 		stopErr := ctx.Err()
 		if stopErr == nil {
-			s.reportStoppingMirrors()
+			s.reconfigSlot.reportStoppingMirrors()
 			if stopErr = s.stopMirror(ctx); stopErr != nil {
-				s.abandonHold(ctx, stopErr)
+				s.eligibility.abandonHold(ctx, stopErr)
 			}
 		}
 		s.CloseProtector()
-		s.applyPendingReconfig(ctx, stopErr)
+		s.reconfigSlot.applyPendingReconfig(ctx, stopErr)
 	}
 }
 
@@ -196,7 +209,7 @@ func (s *Primary) runUnprotected(ctx context.Context, m *state.Machine) {
 func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	defer s.host.clearAlarms(s.guest, alarmProtection, alarmResync, alarmCheckpoint)
 	defer s.statusReporter.setFailing("")
-	unlock, err := s.lockCaptures(ctx) // snapshots and checkpoints number their pauses from one counter
+	unlock, err := s.guestHolder.lockCaptures(ctx) // snapshots and checkpoints number their pauses from one counter
 	if err != nil {
 		return
 	}
@@ -204,7 +217,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	unlock()
 	if err != nil {
 		if ctx.Err() == nil {
-			s.abandonHold(ctx, err)
+			s.eligibility.abandonHold(ctx, err)
 			s.host.Alarms.RaiseOrClear(alarmProtection, s.guest.Name(), true, fmt.Sprintf("%s cannot be protected: %v", s.guest.Name(), err))
 			s.statusReporter.setFailing(events.JoinLines(err.Error()))
 			<-ctx.Done()
@@ -225,14 +238,14 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 			err = s.startMirror(ctx, m, protector)
 			mirrored = err == nil
 		}
-		mustBeEqual := mirrored && (isAdoptedInSync || s.endArrival())
+		mustBeEqual := mirrored && (isAdoptedInSync || s.holdSlot.endArrival())
 		isAdoptedInSync = false
 		if mirrored {
 			s.Output.onReplicaOutdated(m.Epoch) // do not hold output during the resync and the first checkpoint, which may take long
 			err = s.replicateOnce(ctx, m, protector, mustBeEqual)
 			s.Output.onDisconnected()
 		}
-		if hold := s.hold.Load(); hold != nil && hold.isBoot && storeReadError(s.guest, err) {
+		if hold := s.holdSlot.current(); hold != nil && hold.isBoot && storeReadError(s.guest, err) {
 			m.HasUnreadableDisk = true
 			m.KillNow() // the guest has not run yet, and its next start fails over
 			<-ctx.Done()
@@ -249,13 +262,13 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		// A disk mirror that failed may have missed writes. Start a new mirror in that case, so
 		// that the resync compares the blocks that they touched.
 		mirrored = mirrored && !errors.Is(err, vm.ErrMirrorJobFailed)
-		if s.IsHoldingGuest() || mustBeEqual && !s.guest.State().IsReplicaInSyncConfirmed() && s.guest.State().ReplicationPhase() != state.Outdated {
+		if s.holdSlot.IsHoldingGuest() || mustBeEqual && !s.guest.State().IsReplicaInSyncConfirmed() && s.guest.State().ReplicationPhase() != state.Outdated {
 			s.guest.Log.Info("the link to the replica has failed while the guest was held", "reason", err)
 			if mustBeEqual && len(s.disks) == 0 { // Degrade needs disks
-				_ = s.markOutdated(ctx) // the next failure of the link tries again
+				_ = s.eligibility.markOutdated(ctx) // the next failure of the link tries again
 			}
 			protector.Degrade(ctx) // unlike abandonHold, it follows a call of onSynced that is still running
-			s.abandonHold(ctx, err)
+			s.eligibility.abandonHold(ctx, err)
 			continue
 		}
 		if errors.Is(err, errBetterPath) {
@@ -266,7 +279,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 			retry = minRetryDelay
 		}
 		streak = s.statusReporter.countFailure(streak, err, unreachable, time.Now())
-		if err := s.markOutdated(ctx); err != nil {
+		if err := s.eligibility.markOutdated(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 		}
 		s.Output.onReplicaOutdated(m.Epoch)
@@ -293,25 +306,4 @@ func (s *Primary) isExiting(ctx context.Context, m *state.Machine, linkErr error
 	return m.IsCausedByQEMUExit(ctx, err)
 }
 
-// markOutdated durably marks the partner's replica as outdated, and then continues a held guest. It first waits while
-// the guest's own disks are in trouble, unless the replica is outdated already.
-func (s *Primary) markOutdated(ctx context.Context) error {
-	if !s.guest.State().IsReplicaOutdatedConfirmed() {
-		if err := awaitHealthyDisks(ctx, s.guest); err != nil {
-			return fmt.Errorf("keep the replica in sync while a disk of the guest has failed or hangs: %w", err)
-		}
-	}
-	if err := s.guest.OutdatePeerReplica(ctx, s.host.Runner.Core); err != nil {
-		return err
-	}
-	s.releaseGuest()
-	return nil
-}
-
 func (s *Primary) interval() time.Duration { return s.guest.Spec().Protection.CheckpointInterval() }
-
-// isOutdatedIn reports whether the partner's replica is durably marked outdated in the given epoch.
-func isOutdatedIn(g *state.Guest, epoch uint64) bool {
-	now := g.State()
-	return now.IsReplicaOutdatedConfirmed() && now.Epoch() == epoch
-}

@@ -37,7 +37,7 @@ func (s *Primary) stopMirror(ctx context.Context) error {
 	if protector == nil {
 		return nil
 	}
-	err := s.outdateUnlessHeld(ctx)
+	err := s.eligibility.outdateUnlessHeld(ctx)
 	if err == nil {
 		err = protector.StopDiskMirrors(ctx)
 	}
@@ -50,12 +50,12 @@ func (s *Primary) stopMirror(ctx context.Context) error {
 // startMirror makes QEMU mirror the guest's disk writes to this agent, which forwards them to the
 // partner. Unless the guest is held, its writes are briefly not mirrored, so the replica is marked outdated first.
 func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) error {
-	if m.StartedByPreviousAgent && !s.IsHoldingGuest() {
+	if m.StartedByPreviousAgent && !s.holdSlot.IsHoldingGuest() {
 		if err := m.ResumeIfLeftPausedByAgent(ctx); err != nil {
 			return err
 		}
 	}
-	if err := s.outdateUnlessHeld(ctx); err != nil {
+	if err := s.eligibility.outdateUnlessHeld(ctx); err != nil {
 		return err
 	}
 	timeoutCtx, cancel := context.WithTimeout(ctx, mirrorStartTimeout)
@@ -67,13 +67,13 @@ func (s *Primary) startMirror(ctx context.Context, m *state.Machine, p *checkpoi
 // If it keeps the replica in sync, the guest's writes wait for the next link, which must find the disks equal. Otherwise it first
 // marks the replica outdated.
 func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoint.Protector) (isAdopted, isInSync bool) {
-	if !m.StartedByPreviousAgent || s.IsHoldingGuest() { // a hold has stopped the mirrors
+	if !m.StartedByPreviousAgent || s.holdSlot.IsHoldingGuest() { // a hold has stopped the mirrors
 		return false, false
 	}
 	err := m.ResumeIfLeftPausedByAgent(ctx)
 	adopt := p.BeginAdoption
-	if isInSync = err == nil && s.mayAdoptInSync(ctx); err == nil && !isInSync {
-		adopt, err = p.AdoptDiskMirrors, s.markOutdated(ctx)
+	if isInSync = err == nil && s.eligibility.mayAdoptInSync(ctx); err == nil && !isInSync {
+		adopt, err = p.AdoptDiskMirrors, s.eligibility.markOutdated(ctx)
 	}
 	if err == nil {
 		timeoutCtx, cancel := context.WithTimeout(ctx, mirrorAdoptTimeout)
@@ -84,24 +84,6 @@ func (s *Primary) adoptMirror(ctx context.Context, m *state.Machine, p *checkpoi
 		s.guest.Log.Info("restarting the disk mirrors", "reason", err)
 	}
 	return err == nil, err == nil && isInSync && !isOutdatedIn(s.guest, m.Epoch)
-}
-
-// mayAdoptInSync reports whether the replica can stay eligible for failover while this agent takes over from the previous one.
-// With buffered output the partner drops its checkpoint, because the guest's output would wait until all memory has been compared.
-func (s *Primary) mayAdoptInSync(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
-	defer cancel()
-	now := s.guest.State()
-	if now.Record().Migration != nil || now.LocalState().PostCopy != nil || !s.mayKeepInSync(ctx) {
-		return false
-	}
-	if s.partnerClient.awaitFirstContact(ctx); !s.host.Peers.IsReachable(s.partnerClient.ReplicaNode()) || s.partnerClient.syncRecords(ctx) != nil {
-		return false
-	}
-	if now.Record().OwnProtection().Level == specs.ProtectRestart { // the partner knows that level now, and rolls nothing back
-		s.Output.onCheckpointDropped()
-	}
-	return s.host.Peers.Info(s.partnerClient.ReplicaNode()).KeepsWrites && (!now.MustBufferOutput() || s.fallBackToBoot(ctx) == nil)
 }
 
 // CloseProtector closes the guest's checkpoint.Protector, if there is one. QEMU's disk mirrors
@@ -195,8 +177,8 @@ func (s *Primary) protectorConfig(m *state.Machine, level string) checkpoint.Pro
 		SpendMemory:         s.host.Guests.SpendSpareBytes,
 		Outdated:            isOutdatedIn(s.guest, m.Epoch),
 		IsOutdated:          func() bool { return isOutdatedIn(s.guest, m.Epoch) },
-		MarkReplicaOutdated: s.markOutdated, MarkReplicaInSync: s.onSynced,
-		IsGuestHeld: s.IsHoldingGuest, OnDisksInSync: s.onDisksInSync,
+		MarkReplicaOutdated: s.eligibility.markOutdated, MarkReplicaInSync: s.onSynced,
+		IsGuestHeld: s.holdSlot.IsHoldingGuest, OnDisksInSync: s.holdSlot.onDisksInSync,
 		BandwidthArbiter: s.host.bandwidth, MigrationThrottle: s.Pacer.current, PauseSerializer: s.host.pauses, Log: s.guest.Log,
 		DiskFiles: s.localImages.diskFiles, Discarder: m.ImageDiscarder(), MayDeferFlush: s.mayDeferFlush,
 		IsPausedForCheckpoints: func() bool { return s.guest.Spec().Protection.ResumesOnFailover() },

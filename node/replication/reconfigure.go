@@ -9,7 +9,6 @@ import (
 
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
-	"vmctl/vm"
 	"vmctl/vm/specs"
 )
 
@@ -30,30 +29,43 @@ type reconfiguration struct {
 // mirrorStopTimeout limits how long a reconfiguration waits for the mirrors to stop.
 const mirrorStopTimeout = 30 * time.Second
 
-// reconfigSlot holds the reconfiguration that has been requested but not yet started.
+// reconfigSlot passes a reconfiguration from its caller to Replicate.
 type reconfigSlot struct {
-	guest   *state.Guest
-	pending atomic.Pointer[reconfiguration] // nil if there is none
+	guest *state.Guest
+
+	hold interface {
+		IsHoldingGuest() bool
+		AwaitEndOfHold(ctx context.Context, m *state.Machine)
+	}
+	eligibility interface {
+		abandonHold(ctx context.Context, reason error)
+	}
+	holder interface {
+		holdForChange(ctx context.Context, m *state.Machine, whileMirrored func(context.Context) error)
+	}
+
+	pending atomic.Pointer[reconfiguration]      // requested but not yet started; nil if there is none
+	retired atomic.Pointer[checkpoint.Protector] // see retire
 }
 
 // compareAndSwap replaces the pending request with next if the pending request equals old, and
 // reports whether it did.
-func (w *reconfigSlot) compareAndSwap(old, next *reconfiguration) bool {
-	if !w.pending.CompareAndSwap(old, next) {
+func (s *reconfigSlot) compareAndSwap(old, next *reconfiguration) bool {
+	if !s.pending.CompareAndSwap(old, next) {
 		return false
 	}
-	w.guest.WakeWaiters() // wakes goroutines that wait for a request
+	s.guest.WakeWaiters() // wakes goroutines that wait for a request
 	return true
 }
 
 // reconfigure has Replicate call request.do while replication is suspended, and waits for the result and for the end
 // of any hold. It fails if another reconfiguration is pending.
-func (s *Primary) reconfigure(ctx context.Context, m *state.Machine, request *reconfiguration) error {
+func (s *reconfigSlot) reconfigure(ctx context.Context, m *state.Machine, request *reconfiguration) error {
 	request.done = make(chan error, 1)
-	defer s.AwaitEndOfHold(ctx, m)
+	defer s.hold.AwaitEndOfHold(ctx, m)
 	wait, cancel := context.WithTimeout(ctx, mirrorStopTimeout)
 	defer cancel()
-	if !s.reconfig.compareAndSwap(nil, request) {
+	if !s.compareAndSwap(nil, request) {
 		return errors.New("its hardware is being changed")
 	}
 	failure := errors.New("the guest has stopped")
@@ -64,7 +76,7 @@ func (s *Primary) reconfigure(ctx context.Context, m *state.Machine, request *re
 	case <-wait.Done():
 		failure = fmt.Errorf("cannot stop its disk mirrors to %s: %w", s.guest.DescribePartner(), wait.Err())
 	}
-	if s.reconfig.compareAndSwap(request, nil) { // the request was withdrawn before Replicate began it
+	if s.compareAndSwap(request, nil) { // the request was withdrawn before Replicate began it
 		return failure
 	}
 	select { // the request has already started, and has its own timeout
@@ -75,15 +87,49 @@ func (s *Primary) reconfigure(ctx context.Context, m *state.Machine, request *re
 	}
 }
 
+// retire has Replicate replace p, unless it has done so.
+func (s *reconfigSlot) retire(p *checkpoint.Protector) {
+	if p != nil && p == s.guest.State().Protector() {
+		s.retired.Store(p)
+		s.guest.WakeWaiters()
+	}
+}
+
+// isDue reports whether Replicate must stop replication for a reconfiguration or a retired protector.
+func (s *reconfigSlot) isDue(now *state.State) bool {
+	isRetired := now.Protector() != nil && now.Protector() == s.retired.Load()
+	return s.pending.Load() != nil || isRetired
+}
+
+// holdIfPossible holds the guest before its mirrors are stopped, unless the pending request outdates the replica anyway.
+func (s *reconfigSlot) holdIfPossible(ctx context.Context, m *state.Machine) {
+	request := s.pending.Load()
+	if request == nil || request.keepsReplica {
+		s.holder.holdForChange(ctx, m, s.preparePending)
+	}
+}
+
+// preparePending calls the whileMirrored of the pending request, which may have arrived after the hold began.
+func (s *reconfigSlot) preparePending(ctx context.Context) error {
+	request := s.pending.Load()
+	if request == nil || request.whileMirrored == nil {
+		return nil
+	}
+
+	err := request.whileMirrored(ctx)
+	request.isPrepared = err == nil
+	return err
+}
+
 // reportStoppingMirrors shows the replica as outdated, with any pending reconfiguration as the reason.
-func (s *Primary) reportStoppingMirrors() {
-	if s.IsHoldingGuest() {
+func (s *reconfigSlot) reportStoppingMirrors() {
+	if s.hold.IsHoldingGuest() {
 		return
 	}
 	if s.guest.State().ReplicationPhase() == state.Synced { // a migration must not rely on mirrors that are being stopped
 		s.guest.SetReplicationPhaseOutdated("its protection is being changed")
 	}
-	request, spec := s.reconfig.pending.Load(), s.guest.Spec()
+	request, spec := s.pending.Load(), s.guest.Spec()
 	if request == nil || spec.Protection.Level == specs.ProtectNone {
 		return
 	}
@@ -92,13 +138,13 @@ func (s *Primary) reportStoppingMirrors() {
 
 // applyPendingReconfig applies the pending reconfiguration, if any. If stopErr is not nil, the
 // mirrors could not be stopped and the request fails with that error.
-func (s *Primary) applyPendingReconfig(ctx context.Context, stopErr error) {
-	request := s.reconfig.pending.Load()
-	if request == nil || !s.reconfig.compareAndSwap(request, nil) {
+func (s *reconfigSlot) applyPendingReconfig(ctx context.Context, stopErr error) {
+	request := s.pending.Load()
+	if request == nil || !s.compareAndSwap(request, nil) {
 		return
 	}
 	if !request.keepsReplica || request.whileMirrored != nil && !request.isPrepared { // the hold began for a change of level
-		s.abandonHold(ctx, errors.New(request.reason))
+		s.eligibility.abandonHold(ctx, errors.New(request.reason))
 	}
 	err := stopErr
 	if err == nil {
@@ -107,99 +153,19 @@ func (s *Primary) applyPendingReconfig(ctx context.Context, stopErr error) {
 	request.done <- err
 }
 
-// hotplugTimeout limits a hardware change, including the time the guest takes to release a device.
-const hotplugTimeout = 5 * time.Minute
-
-// Hotplug changes the running guest's hardware to match a new spec, and stores that spec. Devices
-// are removed before the spec is stored and added afterwards, so recovery from a crash only has to
-// add missing devices. On failure Hotplug tries to roll back. The caller must hold the guest's
-// step lock.
-func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec specs.Spec) error {
-	from := s.guest.Spec()
-	keepsReplica, releaseErr := s.releaseDevices(ctx, m, newSpec)
-	change := func(ctx context.Context) error {
-		ctx, cancel := context.WithTimeout(ctx, hotplugTimeout)
-		defer cancel()
-		defer s.Output.renewGate(ctx)
-		if releaseErr != nil {
-			return errors.Join(releaseErr, s.applyHardware(ctx, m, newSpec, from))
-		}
-		if s.IsHoldingGuest() {
-			if err := s.createReplicaDisks(ctx, s.disks, newSpec); err != nil {
-				s.abandonHold(ctx, err)
-			}
-		}
-		err := s.applyHardware(ctx, m, from, newSpec)
-		if err != nil {
-			s.abandonHold(ctx, err) // the guest must run to release what it has got already
-			return errors.Join(err, s.applyHardware(ctx, m, newSpec, from))
-		}
-		if s.IsHoldingGuest() {
-			s.trackCopiedDisk(ctx, m)
-		}
+// HoldForReplicaMove holds the running guest until its partner has switched to a new image, which closes switched. The replica
+// then stays eligible for failover. The caller must hold the guest's step lock.
+func (s *reconfigSlot) HoldForReplicaMove(ctx context.Context, switched <-chan struct{}) error {
+	now := s.guest.State()
+	if now.Machine() == nil || now.ReplicationPhase() != state.Synced {
 		return nil
 	}
-	defer s.retire(s.guest.State().Protector()) // even a withdrawn request must bring back the checkpoints that releaseDevices has ended
-	return s.reconfigure(ctx, m, &reconfiguration{
-		reason: "its hardware has changed; the replica is outdated until its next resync", do: change, keepsReplica: keepsReplica,
-	})
-}
-
-// retire has Replicate replace p, unless it has done so.
-func (s *Primary) retire(p *checkpoint.Protector) {
-	if p != nil && p == s.guest.State().Protector() {
-		s.retired.Store(p)
-		s.guest.WakeWaiters()
-	}
-}
-
-// releaseDevices has the guest give up what newSpec lacks while its disks are still replicated, because a held guest could
-// not. It does nothing, and returns false, if the change has to outdate the replica.
-func (s *Primary) releaseDevices(ctx context.Context, m *state.Machine, newSpec specs.Spec) (keepsReplica bool, _ error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), hotplugTimeout)
-	defer cancel()
-	s.Capturer.pauseMu.Lock()
-	defer s.Capturer.pauseMu.Unlock()
-	if !s.hasPartnerAddedDisks(newSpec) || !s.replicateDisksOnly(ctx) {
-		return false, nil
-	}
-	return true, s.guest.Hotplugger(m).ReleaseExtraDevices(ctx, newSpec)
-}
-
-// applyHardware changes the hardware of a guest without mirrors from that of one spec to that of another.
-func (s *Primary) applyHardware(ctx context.Context, m *state.Machine, from, to specs.Spec) error {
-	unlock, err := s.lockCaptures(ctx)
-	if err != nil {
-		return err
-	}
-	defer unlock()
-	machine := s.guest.Hotplugger(m)
-	err = s.outdateUnlessHeld(ctx)
-	if err == nil {
-		err = machine.UnplugExtraDevices(ctx, to)
-	}
-	if err == nil {
-		err = storeHardware(s.guest, to)
-	}
-	if err == nil {
-		err = machine.PlugMissingDevices(ctx, to)
-	}
-	if err == nil {
-		err = vm.ApplyResourceLimits(ctx, m.Machine, from, to)
-	}
-	return err
-}
-
-// completeHotplug finishes a hotplug that a previous agent left incomplete, by adding the missing
-// devices. It skips a guest that is being replicated, because a hotplug first stops replication.
-func (s *Primary) completeHotplug(ctx context.Context, m *state.Machine) {
-	if m == nil || !m.StartedByPreviousAgent || s.guest.State().Protector() != nil {
-		return
-	}
-	machine := s.guest.Hotplugger(m)
-	if missing, _ := machine.MissingDevices(ctx); len(missing) > 0 {
-		if err := machine.PlugMissingDevices(ctx, m.Spec()); err != nil {
-			s.guest.Log.Warn("cannot complete a change of the guest's hardware", "error", err)
+	return s.reconfigure(ctx, now.Machine(), &reconfiguration{reason: "its replica is being moved", keepsReplica: true, do: func(ctx context.Context) error {
+		select {
+		case <-switched:
+		case <-time.After(changeHoldLimit):
+		case <-ctx.Done():
 		}
-	}
+		return nil
+	}})
 }

@@ -55,8 +55,12 @@ const (
 // DiskRelocator moves the disks of one guest to other files on the same host, one at a time. Its caller must have
 // reserved the guest's disks, so that a relocation does not overlap with a snapshot or restore.
 type DiskRelocator struct {
-	primary *Primary
-	guest   *state.Guest
+	guest *state.Guest
+	host  *Service
+
+	eligibility interface {
+		markOutdated(ctx context.Context) error
+	}
 
 	opMu    sync.Mutex  // held while relocating a running guest's disk or cleaning up
 	copying atomic.Bool // files are being written outside QEMU, so unused files must not be deleted
@@ -184,7 +188,7 @@ func (s *DiskRelocator) createOptions(r DiskRelocation, path string) disk.Create
 
 // create creates the destination file, which recordDestination must have recorded.
 func (s *DiskRelocator) create(ctx context.Context, r DiskRelocation, options disk.CreateOptions) error {
-	err := s.primary.host.qemuImg(s.guest).Create(ctx, options)
+	err := s.host.qemuImg(s.guest).Create(ctx, options)
 	if err != nil || !r.ToUserFile {
 		return err
 	}
@@ -209,7 +213,7 @@ func (s *DiskRelocator) copyImage(
 	if allocated, err = disk.AllocatedBytes(from.Path); err != nil {
 		return 0, err
 	}
-	if err := s.primary.host.Runner.CheckDiskBackingFilesAllowed(s.guest, d); err != nil {
+	if err := s.host.Runner.CheckDiskBackingFilesAllowed(s.guest, d); err != nil {
 		return 0, err
 	}
 	options.Image, options.ImageFormat, options.AllowImageWriters = from.Path, from.Format, true
@@ -260,7 +264,7 @@ func (s *DiskRelocator) recoverInterrupted(ctx context.Context, m *state.Machine
 	if m.StartedByPreviousAgent && s.guest.Spec().Protection.Level != specs.ProtectNone {
 		// Mark the replica outdated so that mirrored writes complete without the partner. QEMU's
 		// monitor would block while such writes are pending.
-		if err := s.primary.markOutdated(ctx); err != nil {
+		if err := s.eligibility.markOutdated(ctx); err != nil {
 			s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
 		}
 	}
@@ -338,7 +342,7 @@ func (s *DiskRelocator) settleDisk(ctx context.Context, m *state.Machine, i int)
 	// QEMU uses another file than the stored state names. Store QEMU's file, because it has the
 	// guest's latest writes.
 	text := fmt.Sprintf("disk %s of %s is in %s, and not in %s", d.Name, name, actual.Path, recorded.Path)
-	s.primary.host.Journal.Record(events.Warning, "disk-elsewhere", name, text)
+	s.host.Journal.Record(events.Warning, "disk-elsewhere", name, text)
 	writeErr := s.guest.UpdateLocalState(func(p *records.LocalState) {
 		if p.SetDiskFile(d.Name, actual); actual.Path == d.Path {
 			useUserFile(p, d)

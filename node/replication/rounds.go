@@ -35,7 +35,7 @@ func (s *Primary) sendRounds(ctx context.Context, m *state.Machine, disks *check
 	config := s.protectorConfig(m, specs.ProtectResume)
 	config.Output, config.MarkReplicaInSync = nil, func(context.Context) error { s.statusReporter.endFirstRound(); return nil }
 	config.FlushGate = nil
-	unlock, err := s.lockCaptures(ctx) // see runProtected
+	unlock, err := s.guestHolder.lockCaptures(ctx) // see runProtected
 	if err != nil {
 		return nil
 	}

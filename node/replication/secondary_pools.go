@@ -106,23 +106,6 @@ func (s *Secondary) RelocateImage(ctx context.Context, diskName, to string, prog
 	return s.switchImage(ctx, &move)
 }
 
-// HoldForReplicaMove holds the running guest until its partner has switched to a new image, which closes switched. The replica
-// then stays eligible for failover. The caller must hold the guest's step lock.
-func (s *Primary) HoldForReplicaMove(ctx context.Context, switched <-chan struct{}) error {
-	now := s.guest.State()
-	if now.Machine() == nil || now.ReplicationPhase() != state.Synced {
-		return nil
-	}
-	return s.reconfigure(ctx, now.Machine(), &reconfiguration{reason: "its replica is being moved", keepsReplica: true, do: func(ctx context.Context) error {
-		select {
-		case <-switched:
-		case <-time.After(changeHoldLimit):
-		case <-ctx.Done():
-		}
-		return nil
-	}})
-}
-
 var errNoLongerReplica = errors.New("the guest was migrated, failed over or removed meanwhile")
 
 func checkStillReplica(now state.State) error {

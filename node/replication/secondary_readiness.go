@@ -181,7 +181,7 @@ func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
 		return candidate
 	}
 	if content := now.Replica().DiskConsistency(); !status.HasMemory && now.Record().OwnProtection().ResumesOnFailover() {
-		// The guest has just started or changed, and its owner may have kept the disks in sync; see Primary.fallBackToBoot.
+		// The guest has just started or changed, and its owner may have kept the disks in sync; see failoverEligibility.fallBackToBoot.
 		candidate.Epoch = now.LocalState().Prepared
 		candidate.Ready = len(now.LocalState().Disks) == 0 || content.Consistent || content.HasPreResyncContent
 		s.guest.SetReplicaCheckpoint(status.Sequence, status.AllocatedRAMBytes)

@@ -57,18 +57,18 @@ func (s *Primary) ChangePartner(ctx context.Context, m *state.Machine, node stri
 		return s.copySeed(ctx, node, mirror.SeedOptions{IsFinal: true}, func(mirror.State) {})
 	}
 	if m == nil {
-		isInSync := isSeeded && s.mayKeepInSync(ctx) && completeSeed(ctx) == nil && s.localImages.checkImagesUnedited(ctx) == nil
+		isInSync := isSeeded && s.eligibility.mayKeepInSync(ctx) && completeSeed(ctx) == nil && s.localImages.checkImagesUnedited(ctx) == nil
 		err := change(ctx, isInSync, func() { isInSync = false })
 		if isInSync {
 			s.attachStoppedSuccessor(ctx, err)
 		}
 		return err
 	}
-	return s.reconfigure(ctx, m, &reconfiguration{
+	return s.reconfigSlot.reconfigure(ctx, m, &reconfiguration{
 		reason: "its replica moves to node " + node, keepsReplica: isSeeded, whileMirrored: completeSeed,
 		do: func(ctx context.Context) error {
-			outdate := func() { s.abandonHold(ctx, errors.New("its seat cannot be ceded")) }
-			err := change(ctx, s.IsHoldingGuest(), outdate)
+			outdate := func() { s.eligibility.abandonHold(ctx, errors.New("its seat cannot be ceded")) }
+			err := change(ctx, s.holdSlot.IsHoldingGuest(), outdate)
 			if err != nil { // the next link could lead to a replica that has lost its right to take over
 				outdate()
 			}
