@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"vmctl/ha"
@@ -15,6 +16,7 @@ import (
 	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
+	"vmctl/node/replication/ledger"
 	"vmctl/node/replication/mirror"
 	"vmctl/node/state"
 	"vmctl/node/transport"
@@ -32,26 +34,52 @@ type copiedDisk struct {
 	checkUnwritten func() error // fails if the disk has changed since the copy began
 }
 
+// addedDiskCopier gives the replica the disks that the guest is about to get.
+type addedDiskCopier struct {
+	guest *state.Guest
+	host  *Service
+
+	partner interface {
+		ReplicaNode() string
+		dial(ctx context.Context, purpose string, opts wire.Options) (*wire.Conn, error)
+		syncRecords(ctx context.Context) error
+		replicaPoolsOf(spec specs.Spec) map[string]string
+		setReplicaDisks(ctx context.Context, sizes []records.DiskSize, spec specs.Spec, copied string) error
+	}
+	images interface {
+		imageSizes(ctx context.Context, disks []specs.Disk) (sizes []records.DiskSize, _ error)
+	}
+	eligibility interface {
+		mayKeepInSync(ctx context.Context) bool
+	}
+	offline interface {
+		copyOffline(ctx context.Context, disks []specs.Disk, sizes []records.DiskSize, diskLedger *ledger.Ledger,
+			connect func(context.Context, *mirror.Replicator) error) error
+	}
+
+	copied atomic.Pointer[copiedDisk] // see CopyAddedDisk
+}
+
 // CopyAddedDisk copies a disk that newSpec adds to the partner, if that keeps the replica in sync. The copy counts until
 // ForgetAddedDisk is called. Without one, the addition outdates the replica.
-func (s *Primary) CopyAddedDisk(ctx context.Context, newSpec specs.Spec, d specs.Disk) {
-	if !s.host.Peers.IsReachable(s.partnerClient.ReplicaNode()) || !s.host.Peers.Info(s.partnerClient.ReplicaNode()).KeepsWrites || !s.eligibility.mayKeepInSync(ctx) {
+func (s *addedDiskCopier) CopyAddedDisk(ctx context.Context, newSpec specs.Spec, d specs.Disk) {
+	if !s.host.Peers.IsReachable(s.partner.ReplicaNode()) || !s.host.Peers.Info(s.partner.ReplicaNode()).KeepsWrites || !s.eligibility.mayKeepInSync(ctx) {
 		return
 	}
 	checkUnwritten := s.guest.WatchForWriters(d)
-	sizes, err := s.localImages.imageSizes(ctx, []specs.Disk{d})
+	sizes, err := s.images.imageSizes(ctx, []specs.Disk{d})
 	if err == nil {
-		err = s.copyOffline(ctx, []specs.Disk{d}, sizes, nil, func(ctx context.Context, copier *mirror.Replicator) error {
-			if err := s.partnerClient.syncRecords(ctx); err != nil {
+		err = s.offline.copyOffline(ctx, []specs.Disk{d}, sizes, nil, func(ctx context.Context, copier *mirror.Replicator) error {
+			if err := s.partner.syncRecords(ctx); err != nil {
 				return err
 			}
-			conn, err := s.partnerClient.dial(ctx, records.PurposeAddedDisk, wire.Options{WriteTimeout: 10 * time.Second})
+			conn, err := s.partner.dial(ctx, records.PurposeAddedDisk, wire.Options{WriteTimeout: 10 * time.Second})
 			if err != nil {
 				return err
 			}
 			now := s.guest.State()
 			answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
-				Seat: now.Seat(), Epoch: now.Epoch(), Disks: sizes, Spec: now.Record().Revision(), Pools: s.partnerClient.replicaPoolsOf(newSpec),
+				Seat: now.Seat(), Epoch: now.Epoch(), Disks: sizes, Spec: now.Record().Revision(), Pools: s.partner.replicaPoolsOf(newSpec),
 			})
 			if err != nil {
 				return err
@@ -67,19 +95,43 @@ func (s *Primary) CopyAddedDisk(ctx context.Context, newSpec specs.Spec, d specs
 }
 
 // ForgetAddedDisk must be called when the addition of a disk has ended, whatever its result.
-func (s *Primary) ForgetAddedDisk() { s.copied.Store(nil) }
+func (s *addedDiskCopier) ForgetAddedDisk() { s.copied.Store(nil) }
 
 // copyOf returns the partner's copy of a disk that is being added, or nil if it has none or the disk has changed since.
-func (s *Primary) copyOf(d specs.Disk) *copiedDisk {
+func (s *addedDiskCopier) copyOf(d specs.Disk) *copiedDisk {
 	if c := s.copied.Load(); c != nil && c.Name == d.Name && c.checkUnwritten() == nil {
 		return c
 	}
 	return nil
 }
 
+// hasPartnerAddedDisks reports whether the partner has a copy of the disks that newSpec adds, or can create them by itself.
+func (s *addedDiskCopier) hasPartnerAddedDisks(newSpec specs.Spec) bool {
+	return !slices.ContainsFunc(addedDisks(s.guest.Spec(), newSpec), func(d specs.Disk) bool { return !isEmptyDisk(d) && s.copyOf(d) == nil })
+}
+
+// createReplicaDisks has the partner create or adopt the disks that newSpec adds. sizes are those of the present disks. No
+// link may be up.
+func (s *addedDiskCopier) createReplicaDisks(ctx context.Context, sizes []records.DiskSize, newSpec specs.Spec) error {
+	added, copied := addedDisks(s.guest.Spec(), newSpec), ""
+	if len(added) == 0 {
+		return nil
+	}
+	for _, d := range added {
+		size := records.DiskSize{Name: d.Name, Size: int64(d.Size)}
+		if c := s.copyOf(d); c != nil {
+			size, copied = c.DiskSize, c.Name
+		} else if !isEmptyDisk(d) {
+			return errEditedDuringCopy
+		}
+		sizes = append(slices.Clip(sizes), size)
+	}
+	return s.partner.setReplicaDisks(ctx, sizes, newSpec, copied)
+}
+
 // trackCopiedDisk tells the ledger that a copied disk equals its replica. The spec must have the disk, and m, which is nil for
 // a stopped guest, must not have written to it. Without this, the next resync compares the whole disk.
-func (s *Primary) trackCopiedDisk(ctx context.Context, m *state.Machine) {
+func (s *addedDiskCopier) trackCopiedDisk(ctx context.Context, m *state.Machine) {
 	c := s.copied.Load()
 	if c == nil {
 		return
@@ -98,7 +150,7 @@ func (s *Primary) trackCopiedDisk(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// serveAddedDisk receives the disk of Primary.CopyAddedDisk, into a replica of its own that leaves only the image.
+// serveAddedDisk receives the disk of addedDiskCopier.CopyAddedDisk, into a replica of its own that leaves only the image.
 func (h *Service) serveAddedDisk(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(0, 10*time.Second)
 	dir, err := os.MkdirTemp(h.RuntimeDir, "t-") // if this agent crashes, the next one removes the directory

@@ -26,30 +26,6 @@ func addedDisks(from, to specs.Spec) []specs.Disk {
 
 func isEmptyDisk(d specs.Disk) bool { return d.Image == "" && d.Path == "" && !d.IsShared() }
 
-// hasPartnerAddedDisks reports whether the partner has a copy of the disks that newSpec adds, or can create them by itself.
-func (s *Primary) hasPartnerAddedDisks(newSpec specs.Spec) bool {
-	return !slices.ContainsFunc(addedDisks(s.guest.Spec(), newSpec), func(d specs.Disk) bool { return !isEmptyDisk(d) && s.copyOf(d) == nil })
-}
-
-// createReplicaDisks has the partner create or adopt the disks that newSpec adds. sizes are those of the present disks. No
-// link may be up.
-func (s *Primary) createReplicaDisks(ctx context.Context, sizes []records.DiskSize, newSpec specs.Spec) error {
-	added, copied := addedDisks(s.guest.Spec(), newSpec), ""
-	if len(added) == 0 {
-		return nil
-	}
-	for _, d := range added {
-		size := records.DiskSize{Name: d.Name, Size: int64(d.Size)}
-		if c := s.copyOf(d); c != nil {
-			size, copied = c.DiskSize, c.Name
-		} else if !isEmptyDisk(d) {
-			return errEditedDuringCopy
-		}
-		sizes = append(slices.Clip(sizes), size)
-	}
-	return s.partnerClient.setReplicaDisks(ctx, sizes, newSpec, copied)
-}
-
 // storeHardware stores a spec, apart from its protection, which must change together with the lease record.
 func storeHardware(g *state.Guest, spec specs.Spec) error {
 	return g.UpdateRecord(func(r *records.Guest) {
@@ -59,10 +35,38 @@ func storeHardware(g *state.Guest, spec specs.Spec) error {
 	})
 }
 
+// stoppedDiskChanger keeps the replica of a stopped guest in step when a disk is added or removed.
+type stoppedDiskChanger struct {
+	guest *state.Guest
+	host  *Service
+
+	partner interface {
+		awaitFirstContact(ctx context.Context)
+		setReplicaDisks(ctx context.Context, sizes []records.DiskSize, spec specs.Spec, copied string) error
+	}
+	images interface {
+		checkImagesUnedited(ctx context.Context) error
+		imageSizes(ctx context.Context, disks []specs.Disk) (sizes []records.DiskSize, _ error)
+		CheckImagesReadable(ctx context.Context) error
+	}
+	eligibility interface {
+		mayKeepInSync(ctx context.Context) bool
+		fallBackToBoot(ctx context.Context) error
+	}
+	offline interface {
+		mayKeepStoppedInSync(ctx context.Context) bool
+	}
+	added interface {
+		hasPartnerAddedDisks(newSpec specs.Spec) bool
+		createReplicaDisks(ctx context.Context, sizes []records.DiskSize, newSpec specs.Spec) error
+		trackCopiedDisk(ctx context.Context, m *state.Machine)
+	}
+}
+
 // ChangeStoppedDisks prepares the replica of a stopped guest for newSpec, which adds or removes a disk. It marks the replica
 // outdated unless that can stay in sync, in which case it also stores the spec. The caller must hold the guest's step lock.
-func (s *Primary) ChangeStoppedDisks(ctx context.Context, newSpec specs.Spec) error {
-	if s.hasPartnerAddedDisks(newSpec) && s.eligibility.mayKeepInSync(ctx) && s.localImages.checkImagesUnedited(ctx) == nil {
+func (s *stoppedDiskChanger) ChangeStoppedDisks(ctx context.Context, newSpec specs.Spec) error {
+	if s.added.hasPartnerAddedDisks(newSpec) && s.eligibility.mayKeepInSync(ctx) && s.images.checkImagesUnedited(ctx) == nil {
 		err := s.changeStoppedDisksInSync(ctx, newSpec)
 		if err == nil {
 			return nil
@@ -74,39 +78,39 @@ func (s *Primary) ChangeStoppedDisks(ctx context.Context, newSpec specs.Spec) er
 
 // TrimStoppedReplica follows an interrupted ChangeStoppedDisks, which may have left the replica a disk that the spec lacks. A
 // later disk of that name would inherit its content. The caller must hold the guest's step lock.
-func (s *Primary) TrimStoppedReplica(ctx context.Context) error {
+func (s *stoppedDiskChanger) TrimStoppedReplica(ctx context.Context) error {
 	now := s.guest.State()
 	if !now.IsStoppedAndIdle() || !s.eligibility.mayKeepInSync(ctx) { // the next link gives the replica its disks
 		return nil
 	}
-	s.partnerClient.awaitFirstContact(ctx)
-	if spec := now.Record().Spec; s.mayKeepStoppedInSync(ctx) {
-		if sizes, err := s.localImages.imageSizes(ctx, spec.LocalDisks()); err == nil && s.partnerClient.setReplicaDisks(ctx, sizes, spec, "") == nil {
+	s.partner.awaitFirstContact(ctx)
+	if spec := now.Record().Spec; s.offline.mayKeepStoppedInSync(ctx) {
+		if sizes, err := s.images.imageSizes(ctx, spec.LocalDisks()); err == nil && s.partner.setReplicaDisks(ctx, sizes, spec, "") == nil {
 			return nil
 		}
 	}
-	if s.localImages.CheckImagesReadable(ctx) != nil { // the replica may be the only usable copy
+	if s.images.CheckImagesReadable(ctx) != nil { // the replica may be the only usable copy
 		return nil
 	}
 	return s.guest.OutdatePeerReplica(ctx, s.host.Runner.Core)
 }
 
-func (s *Primary) changeStoppedDisksInSync(ctx context.Context, newSpec specs.Spec) error {
+func (s *stoppedDiskChanger) changeStoppedDisksInSync(ctx context.Context, newSpec specs.Spec) error {
 	oldSpec := s.guest.Spec()
 	removed := addedDisks(newSpec, oldSpec)
-	sizes, err := s.localImages.imageSizes(ctx, slices.DeleteFunc(oldSpec.LocalDisks(), func(d specs.Disk) bool { return slices.Contains(removed, d) }))
+	sizes, err := s.images.imageSizes(ctx, slices.DeleteFunc(oldSpec.LocalDisks(), func(d specs.Disk) bool { return slices.Contains(removed, d) }))
 	if err != nil {
 		return err
 	}
 	if err := s.eligibility.fallBackToBoot(ctx); err != nil {
 		return err
 	}
-	if err := s.createReplicaDisks(ctx, sizes, newSpec); err != nil {
+	if err := s.added.createReplicaDisks(ctx, sizes, newSpec); err != nil {
 		return err
 	}
 	if len(removed) == 0 {
 		if err = storeHardware(s.guest, newSpec); err == nil {
-			s.trackCopiedDisk(ctx, nil)
+			s.added.trackCopiedDisk(ctx, nil)
 		}
 		return err
 	}
@@ -114,7 +118,7 @@ func (s *Primary) changeStoppedDisksInSync(ctx context.Context, newSpec specs.Sp
 	if err := storeHardware(s.guest, newSpec); err != nil {
 		return err
 	}
-	return s.partnerClient.setReplicaDisks(ctx, sizes, newSpec, "")
+	return s.partner.setReplicaDisks(ctx, sizes, newSpec, "")
 }
 
 // forgetOtherDisks keeps a ledger from taking the deletion of a removed disk's image for a change outside vmctl.

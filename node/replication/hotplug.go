@@ -28,7 +28,7 @@ func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec specs.S
 			return errors.Join(releaseErr, s.applyHardware(ctx, m, newSpec, from))
 		}
 		if s.holdSlot.IsHoldingGuest() {
-			if err := s.createReplicaDisks(ctx, s.disks, newSpec); err != nil {
+			if err := s.addedDiskCopier.createReplicaDisks(ctx, s.disks, newSpec); err != nil {
 				s.eligibility.abandonHold(ctx, err)
 			}
 		}
@@ -38,7 +38,7 @@ func (s *Primary) Hotplug(ctx context.Context, m *state.Machine, newSpec specs.S
 			return errors.Join(err, s.applyHardware(ctx, m, newSpec, from))
 		}
 		if s.holdSlot.IsHoldingGuest() {
-			s.trackCopiedDisk(ctx, m)
+			s.addedDiskCopier.trackCopiedDisk(ctx, m)
 		}
 		return nil
 	}
@@ -55,7 +55,7 @@ func (s *Primary) releaseDevices(ctx context.Context, m *state.Machine, newSpec 
 	defer cancel()
 	s.Capturer.pauseMu.Lock()
 	defer s.Capturer.pauseMu.Unlock()
-	if !s.hasPartnerAddedDisks(newSpec) || !s.guestHolder.replicateDisksOnly(ctx) {
+	if !s.addedDiskCopier.hasPartnerAddedDisks(newSpec) || !s.guestHolder.replicateDisksOnly(ctx) {
 		return false, nil
 	}
 	return true, s.guest.Hotplugger(m).ReleaseExtraDevices(ctx, newSpec)

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/replication/ledger"
 	"vmctl/node/replication/mirror"
+	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
@@ -22,11 +23,38 @@ import (
 // connection is retried, and the copy continues where it stopped.
 const offlineStallTimeout = 10 * time.Second
 
+// offlineCopier copies disks that no QEMU has open to the partner.
+type offlineCopier struct {
+	guest *state.Guest
+	host  *Service
+
+	pacer interface {
+		diskRate() int64
+	}
+	partner interface {
+		dial(ctx context.Context, purpose string, opts wire.Options) (*wire.Conn, error)
+		syncRecords(ctx context.Context) error
+		replicaPools() map[string]string
+		awaitCleanReplica(ctx context.Context) (ok bool)
+		sendCurrentBootFiles(ctx context.Context) error
+	}
+	images interface {
+		checkImagesUnedited(ctx context.Context) error
+		imageSizes(ctx context.Context, disks []specs.Disk) (sizes []records.DiskSize, _ error)
+		openOfflineDisk(ctx context.Context, d specs.Disk, socket string, shared bool) (opened offlineDisk, err error)
+	}
+	eligibility interface {
+		mayKeepInSync(ctx context.Context) bool
+		fallBackToBoot(ctx context.Context) error
+		markOutdated(ctx context.Context) error
+	}
+}
+
 // ResyncStoppedGuest resyncs the partner's replica of a stopped guest. The replica is in sync if it
 // returns nil, and one that is in sync stays so throughout if it can. The caller must prevent the guest from starting and
 // its disks from changing in the meantime.
-func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.State)) error {
-	sizes, err := s.localImages.imageSizes(ctx, s.guest.Spec().LocalDisks())
+func (s *offlineCopier) ResyncStoppedGuest(ctx context.Context, progress func(mirror.State)) error {
+	sizes, err := s.images.imageSizes(ctx, s.guest.Spec().LocalDisks())
 	if err != nil { // the replica may be the only usable copy, so it stays as it is
 		return err
 	}
@@ -44,13 +72,13 @@ func (s *Primary) ResyncStoppedGuest(ctx context.Context, progress func(mirror.S
 }
 
 // mayKeepStoppedInSync is mayKeepInSync for a stopped guest. If it returns true, the partner has dropped its checkpoint.
-func (s *Primary) mayKeepStoppedInSync(ctx context.Context) bool {
-	return s.guest.State().LocalState().Restore == nil && s.eligibility.mayKeepInSync(ctx) && s.localImages.checkImagesUnedited(ctx) == nil && s.eligibility.fallBackToBoot(ctx) == nil
+func (s *offlineCopier) mayKeepStoppedInSync(ctx context.Context) bool {
+	return s.guest.State().LocalState().Restore == nil && s.eligibility.mayKeepInSync(ctx) && s.images.checkImagesUnedited(ctx) == nil && s.eligibility.fallBackToBoot(ctx) == nil
 }
 
 // resyncStopped does the work of ResyncStoppedGuest. If isEligible is set, the replica is not outdated, and is resynced like
 // that of a held guest.
-func (s *Primary) resyncStopped(ctx context.Context, sizes []records.DiskSize, isEligible bool, progress func(mirror.State)) (err error) {
+func (s *offlineCopier) resyncStopped(ctx context.Context, sizes []records.DiskSize, isEligible bool, progress func(mirror.State)) (err error) {
 	// A local Epoch of 0 means that the guest never ran here, so the disks would be mistaken for a
 	// replica. Record the current ownership epoch instead.
 	if now := s.guest.State(); now.LocalState().Epoch == 0 {
@@ -61,13 +89,13 @@ func (s *Primary) resyncStopped(ctx context.Context, sizes []records.DiskSize, i
 	if len(sizes) == 0 {
 		err = s.connectOffline(ctx, nil, isEligible, nil)
 	} else if err = s.copyDisks(ctx, sizes, isEligible, progress); err == nil {
-		if !s.partnerClient.awaitCleanReplica(ctx) && s.guest.State().Record().Migration != nil { // the destination may have lost power
+		if !s.partner.awaitCleanReplica(ctx) && s.guest.State().Record().Migration != nil { // the destination may have lost power
 			if err := s.copyDisks(ctx, sizes, isEligible, progress); err != nil {
 				return err
 			}
-			s.partnerClient.awaitCleanReplica(ctx)
+			s.partner.awaitCleanReplica(ctx)
 		}
-		err = s.localImages.checkImagesUnedited(ctx)
+		err = s.images.checkImagesUnedited(ctx)
 	}
 	if err != nil {
 		return err
@@ -77,7 +105,7 @@ func (s *Primary) resyncStopped(ctx context.Context, sizes []records.DiskSize, i
 }
 
 // copyDisks resyncs all disks with the replica. Unless that is eligible for failover, it reconnects as often as necessary.
-func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, isEligible bool, progress func(mirror.State)) error {
+func (s *offlineCopier) copyDisks(ctx context.Context, sizes []records.DiskSize, isEligible bool, progress func(mirror.State)) error {
 	return s.copyOffline(ctx, s.guest.Spec().LocalDisks(), sizes, s.guest.Ledger(), func(ctx context.Context, copier *mirror.Replicator) error {
 		defer task.Start(ctx, func(ctx context.Context) {
 			task.Every(ctx, minRetryDelay, func() { progress(copier.State()) })
@@ -97,7 +125,7 @@ func (s *Primary) copyDisks(ctx context.Context, sizes []records.DiskSize, isEli
 
 // copyOffline copies disks that no QEMU has open. connect must attach streams to the copier, and its context ends when the copy
 // is complete. diskLedger may be nil.
-func (s *Primary) copyOffline(ctx context.Context, disks []specs.Disk, sizes []records.DiskSize, diskLedger *ledger.Ledger,
+func (s *offlineCopier) copyOffline(ctx context.Context, disks []specs.Disk, sizes []records.DiskSize, diskLedger *ledger.Ledger,
 	connect func(context.Context, *mirror.Replicator) error,
 ) error {
 	ctx, cancel := context.WithCancel(ctx)
@@ -106,7 +134,7 @@ func (s *Primary) copyOffline(ctx context.Context, disks []specs.Disk, sizes []r
 	var copier *mirror.Replicator
 	options := mirror.Options{
 		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, MarkReplicaOutdated: s.eligibility.markOutdated,
-		RateLimit: s.Pacer.diskRate, Ledger: diskLedger,
+		RateLimit: s.pacer.diskRate, Ledger: diskLedger,
 		MarkReplicaInSync: func(ctx context.Context) error {
 			copier.AwaitFirstDataGeneration(ctx) // both ledgers must store a common generation ID, or migrating back needs a full resync
 			isDone.Store(true)
@@ -125,7 +153,7 @@ func (s *Primary) copyOffline(ctx context.Context, disks []specs.Disk, sizes []r
 		options.Disks = append(options.Disks, mirror.Disk{
 			Name: d.Name, Size: d.Size,
 			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) {
-				return s.localImages.openOfflineDisk(ctx, disks[i], socket, isBackground)
+				return s.images.openOfflineDisk(ctx, disks[i], socket, isBackground)
 			},
 		})
 	}
@@ -141,21 +169,21 @@ func (s *Primary) copyOffline(ctx context.Context, disks []specs.Disk, sizes []r
 
 // connectOffline has the partner prepare its replica, then copies over that connection until it
 // closes. With a nil copier it only prepares the replica.
-func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, isEligible bool, copier *mirror.Replicator) error {
-	if err := s.partnerClient.syncRecords(ctx); err != nil {
+func (s *offlineCopier) connectOffline(ctx context.Context, sizes []records.DiskSize, isEligible bool, copier *mirror.Replicator) error {
+	if err := s.partner.syncRecords(ctx); err != nil {
 		return err
 	}
-	if err := s.partnerClient.sendCurrentBootFiles(ctx); err != nil {
+	if err := s.partner.sendCurrentBootFiles(ctx); err != nil {
 		return err
 	}
-	conn, err := s.partnerClient.dial(ctx, records.PurposeDisks, wire.Options{WriteTimeout: 10 * time.Second})
+	conn, err := s.partner.dial(ctx, records.PurposeDisks, wire.Options{WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return err
 	}
 	now := s.guest.State()
 	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
 		Seat: s.guest.State().Seat(), Epoch: now.Epoch(), Disks: sizes, InSync: isEligible, Alteration: s.guest.Ledger().LastAlteration(),
-		From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.partnerClient.replicaPools(),
+		From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.partner.replicaPools(),
 	})
 	if err != nil {
 		return err
@@ -166,4 +194,9 @@ func (s *Primary) connectOffline(ctx context.Context, sizes []records.DiskSize, 
 	info := replicaInfoFrom(answer)
 	info.IsEligible = isEligible
 	return copier.AttachStream(ctx, conn, info)
+}
+
+// SendSpecToPeer gives the partner all that it needs to boot a guest whose disks are all shared.
+func (s *offlineCopier) SendSpecToPeer(ctx context.Context) error {
+	return s.connectOffline(ctx, nil, false, nil)
 }

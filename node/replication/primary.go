@@ -36,6 +36,10 @@ type Primary struct {
 	*holdSlot
 	*guestHolder
 	*reconfigSlot
+	*offlineCopier
+	*replicaSeeder
+	*addedDiskCopier
+	*stoppedDiskChanger
 
 	guest       *state.Guest
 	host        *Service
@@ -47,9 +51,6 @@ type Primary struct {
 	mode       string                                  // protection level being replicated, with ft counted as resume; only the Replicate goroutine uses it
 	endLink    atomic.Pointer[context.CancelCauseFunc] // ends the latest link to the replica; nil before the first
 	keptInSync atomic.Bool                             // the latest link began with a hold
-	copied     atomic.Pointer[copiedDisk]              // see CopyAddedDisk
-	seed       atomic.Pointer[activeSeed]
-	seeded     atomic.Pointer[string] // the node of the last completed seed
 }
 
 // NewPrimary returns the primary for a guest. Replication starts with Replicate.
@@ -78,26 +79,40 @@ func NewPrimary(host *Service, guest *state.Guest) *Primary {
 		shutdown: shutdown, images: images, dirty: dirty, output: output, eligibility: eligibility,
 	}
 	relocator := &DiskRelocator{guest: guest, host: host, eligibility: eligibility}
+	offline := &offlineCopier{guest: guest, host: host, pacer: pacer, partner: partner, images: images, eligibility: eligibility}
+	seeder := &replicaSeeder{
+		guest: guest, host: host,
+		pacer: pacer, partner: partner, images: images, hold: hold, eligibility: eligibility, reconfig: reconfig, offline: offline,
+	}
+	added := &addedDiskCopier{guest: guest, host: host, partner: partner, images: images, eligibility: eligibility, offline: offline}
+	stoppedDisks := &stoppedDiskChanger{
+		guest: guest, host: host,
+		partner: partner, images: images, eligibility: eligibility, offline: offline, added: added,
+	}
 
 	return &Primary{
 		guest: guest, host: host,
-		Pacer:           pacer,
-		partnerClient:   partner,
-		localImages:     images,
-		statusReporter:  status,
-		tpmSaver:        tpm,
-		replicaVerifier: verifier,
-		compatWatcher:   compat,
-		dirty:           dirty,
-		exitRecorder:    exits,
-		shutdown:        shutdown,
-		Output:          output,
-		holdSlot:        hold,
-		eligibility:     eligibility,
-		guestHolder:     holder,
-		reconfigSlot:    reconfig,
-		Capturer:        capturer,
-		Relocator:       relocator,
+		Pacer:              pacer,
+		partnerClient:      partner,
+		localImages:        images,
+		statusReporter:     status,
+		tpmSaver:           tpm,
+		replicaVerifier:    verifier,
+		compatWatcher:      compat,
+		dirty:              dirty,
+		exitRecorder:       exits,
+		shutdown:           shutdown,
+		Output:             output,
+		holdSlot:           hold,
+		eligibility:        eligibility,
+		guestHolder:        holder,
+		reconfigSlot:       reconfig,
+		Capturer:           capturer,
+		Relocator:          relocator,
+		offlineCopier:      offline,
+		replicaSeeder:      seeder,
+		addedDiskCopier:    added,
+		stoppedDiskChanger: stoppedDisks,
 	}
 }
 

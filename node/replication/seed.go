@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/ha"
@@ -29,11 +30,48 @@ import (
 // seedStallTimeout is how long a seed may make no progress. It outlasts the restart of an agent.
 const seedStallTimeout = time.Minute
 
+// replicaSeeder fills the guest's next replica, and then changes the partner.
+type replicaSeeder struct {
+	guest *state.Guest
+	host  *Service
+
+	pacer interface {
+		diskRate() int64
+	}
+	partner interface {
+		replicaPools() map[string]string
+		sendBootFilesTo(ctx context.Context, node string, spec specs.Spec) error
+	}
+	images interface {
+		findAlteration(ctx context.Context) (uint64, error)
+		checkImagesUnedited(ctx context.Context) error
+		DiskSizes(ctx context.Context) ([]records.DiskSize, error)
+		imageSizes(ctx context.Context, disks []specs.Disk) (sizes []records.DiskSize, _ error)
+		openOfflineDisk(ctx context.Context, d specs.Disk, socket string, shared bool) (opened offlineDisk, err error)
+	}
+	hold interface {
+		IsHoldingGuest() bool
+	}
+	eligibility interface {
+		mayKeepInSync(ctx context.Context) bool
+		abandonHold(ctx context.Context, reason error)
+	}
+	reconfig interface {
+		reconfigure(ctx context.Context, m *state.Machine, request *reconfiguration) error
+	}
+	offline interface {
+		resyncStopped(ctx context.Context, sizes []records.DiskSize, isEligible bool, progress func(mirror.State)) (err error)
+	}
+
+	active atomic.Pointer[activeSeed] // nil unless a seed is being copied
+	seeded atomic.Pointer[string]     // the node of the last completed seed
+}
+
 // SeedReplica copies the guest's disks to the node of its next replica. The present replica stays in
 // sync meanwhile, and the first resync after the change of pair compares only the last writes.
 // bandwidth limits the copy in bytes per second, unless it is 0.
-func (s *Primary) SeedReplica(ctx context.Context, node string, bandwidth int64, progress func(mirror.State)) error {
-	limit := func() int64 { return lowerLimit(bandwidth, s.Pacer.diskRate()) }
+func (s *replicaSeeder) SeedReplica(ctx context.Context, node string, bandwidth int64, progress func(mirror.State)) error {
+	limit := func() int64 { return lowerLimit(bandwidth, s.pacer.diskRate()) }
 	err := s.copySeed(ctx, node, mirror.SeedOptions{RateLimit: limit}, progress)
 	if err == nil {
 		s.seeded.Store(&node)
@@ -48,7 +86,7 @@ const finalSeedTimeout = 3 * time.Second
 // meanwhile. If the replica is in sync and node has a seed, the guest is held, that node gets the last writes, and isInSync is
 // true. Otherwise the replica is outdated, and so it is after an error. change calls outdate if it cannot keep the guest able
 // to fail over.
-func (s *Primary) ChangePartner(ctx context.Context, m *state.Machine, node string, change func(ctx context.Context, isInSync bool, outdate func()) error) error {
+func (s *replicaSeeder) ChangePartner(ctx context.Context, m *state.Machine, node string, change func(ctx context.Context, isInSync bool, outdate func()) error) error {
 	seeded := s.seeded.Swap(nil)
 	isSeeded := seeded != nil && *seeded == node && s.host.Peers.Info(node).KeepsWrites
 	completeSeed := func(ctx context.Context) error {
@@ -57,18 +95,18 @@ func (s *Primary) ChangePartner(ctx context.Context, m *state.Machine, node stri
 		return s.copySeed(ctx, node, mirror.SeedOptions{IsFinal: true}, func(mirror.State) {})
 	}
 	if m == nil {
-		isInSync := isSeeded && s.eligibility.mayKeepInSync(ctx) && completeSeed(ctx) == nil && s.localImages.checkImagesUnedited(ctx) == nil
+		isInSync := isSeeded && s.eligibility.mayKeepInSync(ctx) && completeSeed(ctx) == nil && s.images.checkImagesUnedited(ctx) == nil
 		err := change(ctx, isInSync, func() { isInSync = false })
 		if isInSync {
 			s.attachStoppedSuccessor(ctx, err)
 		}
 		return err
 	}
-	return s.reconfigSlot.reconfigure(ctx, m, &reconfiguration{
+	return s.reconfig.reconfigure(ctx, m, &reconfiguration{
 		reason: "its replica moves to node " + node, keepsReplica: isSeeded, whileMirrored: completeSeed,
 		do: func(ctx context.Context) error {
 			outdate := func() { s.eligibility.abandonHold(ctx, errors.New("its seat cannot be ceded")) }
-			err := change(ctx, s.holdSlot.IsHoldingGuest(), outdate)
+			err := change(ctx, s.hold.IsHoldingGuest(), outdate)
 			if err != nil { // the next link could lead to a replica that has lost its right to take over
 				outdate()
 			}
@@ -79,15 +117,15 @@ func (s *Primary) ChangePartner(ctx context.Context, m *state.Machine, node stri
 
 // attachStoppedSuccessor turns the final seed of a stopped guest into its replica, while the ledger still tracks that seed. If
 // that or the change of pair has failed, it outdates the replica.
-func (s *Primary) attachStoppedSuccessor(ctx context.Context, err error) {
+func (s *replicaSeeder) attachStoppedSuccessor(ctx context.Context, err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), changeHoldLimit)
 	defer cancel()
 	var sizes []records.DiskSize
 	if err == nil {
-		sizes, err = s.localImages.imageSizes(ctx, s.guest.Spec().LocalDisks())
+		sizes, err = s.images.imageSizes(ctx, s.guest.Spec().LocalDisks())
 	}
 	if err == nil {
-		err = s.resyncStopped(ctx, sizes, true, func(mirror.State) {})
+		err = s.offline.resyncStopped(ctx, sizes, true, func(mirror.State) {})
 	}
 	if err != nil {
 		s.guest.Log.Info("the new replica is outdated until its resync", "reason", err)
@@ -96,7 +134,7 @@ func (s *Primary) attachStoppedSuccessor(ctx context.Context, err error) {
 }
 
 // copySeed completes options, and copies the disks. Its operation uses the guest's placement, so there is no second copy.
-func (s *Primary) copySeed(ctx context.Context, node string, options mirror.SeedOptions, progress func(mirror.State)) error {
+func (s *replicaSeeder) copySeed(ctx context.Context, node string, options mirror.SeedOptions, progress func(mirror.State)) error {
 	if err := s.host.Guests.CheckPartner(s.guest.ID, node); err != nil {
 		return err
 	}
@@ -119,7 +157,7 @@ func (s *Primary) copySeed(ctx context.Context, node string, options mirror.Seed
 	if err != nil {
 		return err
 	}
-	alteration, err := s.localImages.findAlteration(ctx)
+	alteration, err := s.images.findAlteration(ctx)
 	if err != nil {
 		return err
 	}
@@ -128,15 +166,15 @@ func (s *Primary) copySeed(ctx context.Context, node string, options mirror.Seed
 	if err != nil {
 		return err
 	}
-	s.seed.Store(&activeSeed{node, seeder})
-	defer s.seed.Store(nil)
-	if err := s.partnerClient.sendBootFilesTo(ctx, node, began.Record().Spec); err != nil {
+	s.active.Store(&activeSeed{node, seeder})
+	defer s.active.Store(nil)
+	if err := s.partner.sendBootFilesTo(ctx, node, began.Record().Spec); err != nil {
 		return err
 	}
 	defer task.Start(ctx, func(ctx context.Context) { watchSeed(ctx, seeder, progress, fail) })()
 	request := records.OpenReplicaRequest{
 		Seed: true, Seat: began.Seat() + 1, Epoch: began.Epoch(), Disks: sizes, Alteration: alteration,
-		From: began.LocalState().From, Spec: began.Record().Revision(), Pools: s.partnerClient.replicaPools(),
+		From: began.LocalState().From, Spec: began.Record().Revision(), Pools: s.partner.replicaPools(),
 	}
 	for {
 		err = s.seedOnce(ctx, node, request, seeder)
@@ -158,8 +196,8 @@ type activeSeed struct {
 }
 
 // SeedProgress returns the node that SeedReplica is copying to and the state of the copy, or "".
-func (s *Primary) SeedProgress() (node string, _ mirror.State) {
-	if active := s.seed.Load(); active != nil {
+func (s *replicaSeeder) SeedProgress() (node string, _ mirror.State) {
+	if active := s.active.Load(); active != nil {
 		return active.node, active.seeder.State()
 	}
 	return "", mirror.State{}
@@ -187,8 +225,8 @@ func seedInterruption(began, now *state.State) string {
 
 // seedSources returns the local disks, which are read through QEMU or, if the guest is stopped,
 // through qemu-nbd with sockets in dir.
-func (s *Primary) seedSources(ctx context.Context, began state.State, dir string) (sizes []records.DiskSize, disks []mirror.Disk, err error) {
-	if sizes, err = s.localImages.DiskSizes(ctx); err != nil {
+func (s *replicaSeeder) seedSources(ctx context.Context, began state.State, dir string) (sizes []records.DiskSize, disks []mirror.Disk, err error) {
+	if sizes, err = s.images.DiskSizes(ctx); err != nil {
 		return nil, nil, err
 	}
 	sizes = localSizes(s.guest, sizes)
@@ -201,7 +239,7 @@ func (s *Primary) seedSources(ctx context.Context, began state.State, dir string
 			if began.Machine() != nil {
 				return nbd.Dial(ctx, run.NBDExportSocket(s.guest.Layout), d.Name)
 			}
-			return s.localImages.openOfflineDisk(ctx, local[i], filepath.Join(dir, strconv.Itoa(i)), true)
+			return s.images.openOfflineDisk(ctx, local[i], filepath.Join(dir, strconv.Itoa(i)), true)
 		}})
 	}
 	return sizes, disks, nil
@@ -225,7 +263,7 @@ func watchSeed(ctx context.Context, seeder *mirror.Seeder, progress func(mirror.
 	})
 }
 
-func (s *Primary) seedOnce(ctx context.Context, node string, request records.OpenReplicaRequest, seeder *mirror.Seeder) error {
+func (s *replicaSeeder) seedOnce(ctx context.Context, node string, request records.OpenReplicaRequest, seeder *mirror.Seeder) error {
 	if err := s.host.Peers.SyncWith(ctx, node); err != nil {
 		return err
 	}

@@ -59,13 +59,8 @@ func (s *Primary) keepPartnerPrepared(ctx context.Context, m *state.Machine) {
 	}
 }
 
-// SendSpecToPeer gives the partner all that it needs to boot a guest whose disks are all shared.
-func (s *Primary) SendSpecToPeer(ctx context.Context) error {
-	return s.connectOffline(ctx, nil, false, nil)
-}
-
 func (s *Primary) preparePartner(ctx context.Context) error {
-	if err := s.SendSpecToPeer(ctx); err != nil || s.guest.State().ReplicationPhase() == state.Synced {
+	if err := s.offlineCopier.SendSpecToPeer(ctx); err != nil || s.guest.State().ReplicationPhase() == state.Synced {
 		return err
 	}
 	if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
