@@ -61,9 +61,9 @@ func (o *OutputBuffer) ConfirmOwnership(ctx context.Context, m *state.Machine) e
 
 // OnPeerKernelSilent gives up the replica of a guest with protection ft, whose replies and disk writes would
 // otherwise wait for the timeouts of the link. With `degraded: hold` that would gain nothing.
-func (s *Primary) OnPeerKernelSilent() {
+func (s *replicaLink) OnPeerKernelSilent() {
 	now := s.guest.State()
-	if !now.IsOwner() || !now.MustBufferAllOutput() || s.Output.BlocksWhenUnprotected() || now.Protector() == nil {
+	if !now.IsOwner() || !now.MustBufferAllOutput() || s.output.BlocksWhenUnprotected() || now.Protector() == nil {
 		return
 	}
 	if end := s.endLink.Load(); end != nil {

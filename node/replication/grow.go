@@ -19,19 +19,39 @@ import (
 // resizeTimeout limits how long QEMU and the file system may take to query or resize disks.
 const resizeTimeout = 10 * time.Second
 
+// diskGrower enlarges the disks of the running guest.
+type diskGrower struct {
+	guest *state.Guest
+	host  *Service
+
+	images interface {
+		RecordDiskSize(diskIndex int, size int64) error
+	}
+	eligibility interface {
+		outdateUnlessHeld(ctx context.Context) error
+	}
+	reconfig interface {
+		reconfigure(ctx context.Context, m *state.Machine, request *reconfiguration) error
+	}
+	protectors interface {
+		mirroredDisks() []records.DiskSize
+		CloseProtector()
+	}
+}
+
 // GrowDisk enlarges a disk of the running guest. An in-sync replica grows with it, and any other
 // follows later. The disk may have grown even if GrowDisk fails, and reconcileDiskSizes
 // then corrects the spec.
-func (s *Primary) GrowDisk(ctx context.Context, m *state.Machine, diskIndex int, newSize int64) error {
+func (s *diskGrower) GrowDisk(ctx context.Context, m *state.Machine, diskIndex int, newSize int64) error {
 	why := fmt.Sprintf("disk %s is made larger; the replica is outdated until its disks are as large", s.guest.Spec().Disks[diskIndex].Name)
 	grow := func(ctx context.Context) error { return s.growUnmirrored(ctx, m, diskIndex, newSize) }
-	return s.reconfigSlot.reconfigure(ctx, m, &reconfiguration{reason: why, do: grow, keepsReplica: true})
+	return s.reconfig.reconfigure(ctx, m, &reconfiguration{reason: why, do: grow, keepsReplica: true})
 }
 
 // growUnmirrored enlarges a disk that has no mirror. It marks the replica outdated unless the guest is held,
 // resizes the disk durably, and then updates the spec. After a crash or a failover at any point,
 // reconcileDiskSizes completes the change.
-func (s *Primary) growUnmirrored(ctx context.Context, m *state.Machine, i int, size int64) error {
+func (s *diskGrower) growUnmirrored(ctx context.Context, m *state.Machine, i int, size int64) error {
 	ctx, cancel := context.WithTimeout(ctx, resizeTimeout)
 	defer cancel()
 	if err := s.eligibility.outdateUnlessHeld(ctx); err != nil {
@@ -40,13 +60,13 @@ func (s *Primary) growUnmirrored(ctx context.Context, m *state.Machine, i int, s
 	if err := m.GrowDisk(ctx, i, s.guest.DiskFile(s.guest.Spec().Disks[i]), size); err != nil {
 		return err
 	}
-	return s.localImages.RecordDiskSize(i, size)
+	return s.images.RecordDiskSize(i, size)
 }
 
 // reconcileDiskSizes makes the spec and the disks of a running guest agree on their sizes. They can
 // differ after a crash, or after a failover to a replica that had not grown yet. The larger size
 // wins; a disk is never shrunk.
-func (s *Primary) reconcileDiskSizes(ctx context.Context, m *state.Machine) {
+func (s *diskGrower) reconcileDiskSizes(ctx context.Context, m *state.Machine) {
 	timeoutCtx, cancel := context.WithTimeout(ctx, resizeTimeout)
 	defer cancel()
 	spec := s.guest.Spec()
@@ -57,10 +77,10 @@ func (s *Primary) reconcileDiskSizes(ctx context.Context, m *state.Machine) {
 		}
 		return
 	}
-	if s.guest.State().Protector() != nil && !slices.Equal(s.disks, localSizes(s.guest, sizes)) {
+	if s.guest.State().Protector() != nil && !slices.Equal(s.protectors.mirroredDisks(), localSizes(s.guest, sizes)) {
 		// A previous agent died in the middle of a resize. Replication was set up from the old disk
 		// sizes that it had stored, so close it and start anew.
-		s.CloseProtector()
+		s.protectors.CloseProtector()
 	}
 	mirrored := s.guest.State().Protector() != nil
 	for i, d := range spec.Disks {
@@ -71,7 +91,7 @@ func (s *Primary) reconcileDiskSizes(ctx context.Context, m *state.Machine) {
 		case specSize > actualSize:
 			err = s.growUnmirrored(timeoutCtx, m, i, specSize)
 		default:
-			err = s.localImages.RecordDiskSize(i, actualSize)
+			err = s.images.RecordDiskSize(i, actualSize)
 		}
 		text := fmt.Sprintf("disk %s of %s has %d bytes, but its spec says %d", d.Name, spec.Name, actualSize, specSize)
 		if err != nil {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"vmctl/node/events"
@@ -17,104 +15,6 @@ import (
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
-
-// Primary replicates one guest to the partner while this node owns the guest.
-type Primary struct {
-	Relocator *DiskRelocator
-	Capturer  *SnapshotCapturer
-	Pacer     MigrationThrottler
-	Output    *OutputBuffer
-
-	// The other packages call the exported methods of these parts.
-	*partnerClient
-	*localImages
-	*statusReporter
-	*tpmSaver
-	*replicaVerifier
-	*compatWatcher
-	*exitRecorder
-	*holdSlot
-	*guestHolder
-	*reconfigSlot
-	*offlineCopier
-	*replicaSeeder
-	*addedDiskCopier
-	*stoppedDiskChanger
-
-	guest       *state.Guest
-	host        *Service
-	dirty       *dirtyLogCache
-	shutdown    *shutdownDelayer
-	eligibility *failoverEligibility
-
-	disks      []records.DiskSize                      // virtual sizes of the disks; only the Replicate goroutine uses it
-	mode       string                                  // protection level being replicated, with ft counted as resume; only the Replicate goroutine uses it
-	endLink    atomic.Pointer[context.CancelCauseFunc] // ends the latest link to the replica; nil before the first
-	keptInSync atomic.Bool                             // the latest link began with a hold
-}
-
-// NewPrimary returns the primary for a guest. Replication starts with Replicate.
-func NewPrimary(host *Service, guest *state.Guest) *Primary {
-	pauseMu := new(sync.Mutex) // serializes captures, hotplugs, holds and the start of replication
-	pacer := MigrationThrottler{guest: guest}
-	partner := &partnerClient{guest: guest, host: host}
-	images := &localImages{guest: guest, host: host}
-	status := &statusReporter{guest: guest, host: host, partner: partner}
-	tpm := &tpmSaver{guest: guest, host: host}
-	verifier := &replicaVerifier{guest: guest, host: host}
-	compat := &compatWatcher{guest: guest, host: host, partner: partner}
-	dirty := &dirtyLogCache{guest: guest, host: host}
-	exits := &exitRecorder{guest: guest}
-	shutdown := &shutdownDelayer{guest: guest, pauseMu: pauseMu, tpm: tpm}
-	output := &OutputBuffer{guest: guest, host: host, flushes: newFlushRule()}
-	hold := &holdSlot{}
-	eligibility := &failoverEligibility{guest: guest, host: host, partner: partner, output: output, hold: hold}
-	holder := &guestHolder{
-		guest: guest, host: host, pauseMu: pauseMu,
-		partner: partner, status: status, output: output, hold: hold, eligibility: eligibility,
-	}
-	reconfig := &reconfigSlot{guest: guest, hold: hold, eligibility: eligibility, holder: holder}
-	capturer := &SnapshotCapturer{
-		guest: guest, host: host, pauseMu: pauseMu,
-		shutdown: shutdown, images: images, dirty: dirty, output: output, eligibility: eligibility,
-	}
-	relocator := &DiskRelocator{guest: guest, host: host, eligibility: eligibility}
-	offline := &offlineCopier{guest: guest, host: host, pacer: pacer, partner: partner, images: images, eligibility: eligibility}
-	seeder := &replicaSeeder{
-		guest: guest, host: host,
-		pacer: pacer, partner: partner, images: images, hold: hold, eligibility: eligibility, reconfig: reconfig, offline: offline,
-	}
-	added := &addedDiskCopier{guest: guest, host: host, partner: partner, images: images, eligibility: eligibility, offline: offline}
-	stoppedDisks := &stoppedDiskChanger{
-		guest: guest, host: host,
-		partner: partner, images: images, eligibility: eligibility, offline: offline, added: added,
-	}
-
-	return &Primary{
-		guest: guest, host: host,
-		Pacer:              pacer,
-		partnerClient:      partner,
-		localImages:        images,
-		statusReporter:     status,
-		tpmSaver:           tpm,
-		replicaVerifier:    verifier,
-		compatWatcher:      compat,
-		dirty:              dirty,
-		exitRecorder:       exits,
-		shutdown:           shutdown,
-		Output:             output,
-		holdSlot:           hold,
-		eligibility:        eligibility,
-		guestHolder:        holder,
-		reconfigSlot:       reconfig,
-		Capturer:           capturer,
-		Relocator:          relocator,
-		offlineCopier:      offline,
-		replicaSeeder:      seeder,
-		addedDiskCopier:    added,
-		stoppedDiskChanger: stoppedDisks,
-	}
-}
 
 // Range of the backoff between attempts to connect to the partner's replica.
 const (
@@ -128,11 +28,11 @@ const (
 // in between, while the disks have no mirrors and, if that keeps the replica in sync, the guest is held.
 func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 	defer s.Output.bypassWhileNoFlushCompletes(ctx, m)
-	defer s.CloseProtector() // adopting a QEMU may have created a protector already, so close it even if the loop never runs
+	defer s.protectorKeeper.CloseProtector() // adopting a QEMU may have created a protector already, so close it even if the loop never runs
 	defer s.holdSlot.awaitArrival()
 	defer s.holdSlot.endHold(false)
 	defer s.host.clearAlarms(s.guest, alarmTracking)
-	s.completeHotplug(ctx, m)
+	s.hotplugger.completeHotplug(ctx, m)
 	s.Capturer.recoverInterrupted(ctx, m)
 	s.Relocator.recoverInterrupted(ctx, m)
 	defer task.Start(ctx, func(ctx context.Context) { s.Output.run(ctx, m) })()
@@ -143,14 +43,14 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 	s.shutdown.reset()
 	for ctx.Err() == nil {
 		s.shutdown.delayExit(ctx, m)
-		s.reconcileDiskSizes(ctx, m)
+		s.diskGrower.reconcileDiskSizes(ctx, m)
 		level := mirroredLevel(s.guest)
-		if s.guest.State().Protector() != nil && (s.mode != replicationMode(level) || level == specs.ProtectNone) {
+		if s.protectorKeeper.hasWrongMode(level) {
 			// The existing disk mirrors do not match the protection level. Either the level changed
 			// while this agent adopted the guest, or the previous agent died before it had stopped
 			// them. stopMirror logs its own errors.
-			_ = s.stopMirror(ctx)
-			s.CloseProtector()
+			_ = s.protectorKeeper.stopMirror(ctx)
+			s.protectorKeeper.CloseProtector()
 		}
 		stop := task.Start(ctx, func(ctx context.Context) {
 			if level == specs.ProtectNone {
@@ -171,11 +71,11 @@ func (s *Primary) Replicate(ctx context.Context, m *state.Machine) {
 		stopErr := ctx.Err()
 		if stopErr == nil {
 			s.reconfigSlot.reportStoppingMirrors()
-			if stopErr = s.stopMirror(ctx); stopErr != nil {
+			if stopErr = s.protectorKeeper.stopMirror(ctx); stopErr != nil {
 				s.eligibility.abandonHold(ctx, stopErr)
 			}
 		}
-		s.CloseProtector()
+		s.protectorKeeper.CloseProtector()
 		s.reconfigSlot.applyPendingReconfig(ctx, stopErr)
 	}
 }
@@ -228,7 +128,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 	if err != nil {
 		return
 	}
-	protector, err := s.ensureProtector(ctx, m)
+	protector, err := s.protectorKeeper.ensureProtector(ctx, m)
 	unlock()
 	if err != nil {
 		if ctx.Err() == nil {
@@ -240,24 +140,24 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		return
 	}
 	s.host.Alarms.RaiseOrClear(alarmProtection, s.guest.Name(), false, "")
-	if spec := s.guest.Spec(); len(s.disks) == 0 && spec.HasSharedDisks() && !protector.HasCheckpoints() {
+	if spec := s.guest.Spec(); len(s.protectorKeeper.mirroredDisks()) == 0 && spec.HasSharedDisks() && !protector.HasCheckpoints() {
 		s.keepPartnerPrepared(ctx, m)
 		return
 	}
 	defer task.Start(ctx, func(ctx context.Context) { s.statusReporter.watchCheckpoints(ctx, protector) })()
-	mirrored, isAdoptedInSync := s.adoptMirror(ctx, m, protector)
+	mirrored, isAdoptedInSync := s.protectorKeeper.adoptMirror(ctx, m, protector)
 	retry, streak := minRetryDelay, failureStreak{}
 	for awaitHealthyDisks(ctx, s.guest) == nil && ctx.Err() == nil {
 		began, unreachable := time.Now(), !s.host.Peers.IsReachable(s.partnerClient.ReplicaNode())
 		if !mirrored || !isAdoptedInSync && protector.FinishAdoption(ctx) != nil {
-			err = s.startMirror(ctx, m, protector)
+			err = s.protectorKeeper.startMirror(ctx, m, protector)
 			mirrored = err == nil
 		}
 		mustBeEqual := mirrored && (isAdoptedInSync || s.holdSlot.endArrival())
 		isAdoptedInSync = false
 		if mirrored {
 			s.Output.onReplicaOutdated(m.Epoch) // do not hold output during the resync and the first checkpoint, which may take long
-			err = s.replicateOnce(ctx, m, protector, mustBeEqual)
+			err = s.replicaLink.replicateOnce(ctx, m, protector, mustBeEqual)
 			s.Output.onDisconnected()
 		}
 		if hold := s.holdSlot.current(); hold != nil && hold.isBoot && storeReadError(s.guest, err) {
@@ -279,7 +179,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		mirrored = mirrored && !errors.Is(err, vm.ErrMirrorJobFailed)
 		if s.holdSlot.IsHoldingGuest() || mustBeEqual && !s.guest.State().IsReplicaInSyncConfirmed() && s.guest.State().ReplicationPhase() != state.Outdated {
 			s.guest.Log.Info("the link to the replica has failed while the guest was held", "reason", err)
-			if mustBeEqual && len(s.disks) == 0 { // Degrade needs disks
+			if mustBeEqual && len(s.protectorKeeper.mirroredDisks()) == 0 { // Degrade needs disks
 				_ = s.eligibility.markOutdated(ctx) // the next failure of the link tries again
 			}
 			protector.Degrade(ctx) // unlike abandonHold, it follows a call of onSynced that is still running
@@ -321,4 +221,13 @@ func (s *Primary) isExiting(ctx context.Context, m *state.Machine, linkErr error
 	return m.IsCausedByQEMUExit(ctx, err)
 }
 
-func (s *Primary) interval() time.Duration { return s.guest.Spec().Protection.CheckpointInterval() }
+// leavePath prepares for a new link after errBetterPath. The short resync is planned, so it is
+// reported like the one after a guest's start, without a warning.
+func (s *Primary) leavePath(ctx context.Context, m *state.Machine) {
+	s.statusReporter.beginAttempt(state.Connecting)
+	if err := s.eligibility.markOutdated(ctx); err != nil {
+		s.guest.Log.Warn("cannot mark the replica as outdated", "error", err)
+	}
+	s.Output.onReplicaOutdated(m.Epoch)
+	s.host.Journal.Record(events.Info, "path-changed", s.guest.Name(), "replication of "+s.guest.Name()+" changes to a preferred network path")
+}

@@ -7,7 +7,7 @@ import (
 )
 
 // RevokeFailover ends the link to a partner that Guests.CheckPartner has begun to refuse. It returns nil once that partner cannot take over.
-func (s *Primary) RevokeFailover(ctx context.Context, reason error) error {
+func (s *replicaLink) RevokeFailover(ctx context.Context, reason error) error {
 	now := s.guest.State()
 	isSwitchingOver := now.LocalState().SwitchoverEpoch == now.Epoch() && now.Record().Migration != nil
 	end := s.endLink.Load()

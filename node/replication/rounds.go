@@ -14,28 +14,28 @@ import (
 // level resume would outdate the replica, and the writes until the end of the resync would exist only on this host.
 
 // serveMigrations sends the rounds of such migrations beside the link of disks, until ctx ends or a round fails.
-func (s *Primary) serveMigrations(ctx context.Context, m *state.Machine, disks *checkpoint.Protector, dial checkpoint.DialFunc) error {
+func (s *replicaLink) serveMigrations(ctx context.Context, m *state.Machine, disks *checkpoint.Protector, dial checkpoint.DialFunc) error {
 	for !disks.HasCheckpoints() && s.guest.Await(ctx, (*state.State).NeedsRoundsBesideMirrors) == nil {
 		if err := s.sendRounds(ctx, m, disks, dial); err != nil || ctx.Err() != nil {
 			return err
 		}
-		s.statusReporter.endFirstRound()
+		s.status.endFirstRound()
 	}
 	return nil
 }
 
 // sendRounds takes checkpoints until the migration has ended. It returns nil if it was aborted, or if ctx has ended.
-func (s *Primary) sendRounds(ctx context.Context, m *state.Machine, disks *checkpoint.Protector, dial checkpoint.DialFunc) (err error) {
+func (s *replicaLink) sendRounds(ctx context.Context, m *state.Machine, disks *checkpoint.Protector, dial checkpoint.DialFunc) (err error) {
 	if s.guest.State().ReplicationPhase() == state.Synced {
-		s.statusReporter.beginAttempt(state.Resync)
+		s.status.beginAttempt(state.Resync)
 	}
-	if err := s.partnerClient.syncRecords(ctx); err != nil {
+	if err := s.partner.syncRecords(ctx); err != nil {
 		return err
 	}
-	config := s.protectorConfig(m, specs.ProtectResume)
-	config.Output, config.MarkReplicaInSync = nil, func(context.Context) error { s.statusReporter.endFirstRound(); return nil }
+	config := s.configurer.protectorConfig(m, specs.ProtectResume, s.protectors.mirroredDisks())
+	config.Output, config.MarkReplicaInSync = nil, func(context.Context) error { s.status.endFirstRound(); return nil }
 	config.FlushGate = nil
-	unlock, err := s.guestHolder.lockCaptures(ctx) // see runProtected
+	unlock, err := s.holder.lockCaptures(ctx) // see runProtected
 	if err != nil {
 		return nil
 	}

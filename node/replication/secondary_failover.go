@@ -36,7 +36,7 @@ const switchoverWindow = 800 * time.Millisecond
 
 // Promote turns the local replica into the guest after the lease core has made this node the owner.
 // It returns a nil machine if the guest was not resumed; the guest then stays stopped or the caller
-// boots it. A machine with RunStateAfterHold must be passed to Primary.HoldArrival.
+// boots it. A machine with RunStateAfterHold must be passed to guestHolder.HoldArrival.
 func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode PromotionStartMode) (m *state.Machine, err error) {
 	began, name := time.Now(), s.guest.Name()
 	var how string

@@ -62,7 +62,7 @@ const (
 
 // RelocateImage moves the replica of a disk to a new file. The replica stays in sync while it is copied
 // in passes, each of which copies what the ledger has seen written during the pass before. Only for the
-// last pass is it closed, which costs a new first checkpoint. onReady asks the owner for Primary.HoldForReplicaMove.
+// last pass is it closed, which costs a new first checkpoint. onReady asks the owner for reconfigSlot.HoldForReplicaMove.
 // If anything fails, the replica stays where it was.
 func (s *Secondary) RelocateImage(ctx context.Context, diskName, to string, progress func(done, total int64), onReady func()) (err error) {
 	now := s.guest.State()

@@ -129,7 +129,7 @@ func TestNoUndoLogWithoutCheckpoints(t *testing.T) {
 
 func TestFlushesWaitUntilThePeerCanResume(t *testing.T) {
 	g := statetest.NewGuest(t, "a")
-	s := &Primary{guest: g.Guest}
+	s := &protectorConfigurer{guest: g.Guest}
 	statetest.SetState(g.Guest, func(g *statetest.StateFields) { g.Record.Spec.Protection.Level = specs.ProtectResume })
 	for _, step := range []struct {
 		name string
