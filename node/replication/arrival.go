@@ -58,8 +58,8 @@ func (s *holdSlot) awaitArrival() {
 	}
 }
 
-// onDisksInSync lets a held guest continue before the first checkpoint.
-func (s *holdSlot) onDisksInSync() {
+// OnDisksInSync lets a held guest continue before the first checkpoint.
+func (s *holdSlot) OnDisksInSync() {
 	s.releaseGuest()
 	s.awaitArrival()
 }

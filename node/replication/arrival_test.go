@@ -21,7 +21,7 @@ func TestArrivalDoesNotBlockItsLink(t *testing.T) {
 		}
 
 		close(linkUp)
-		s.onDisksInSync()
+		s.OnDisksInSync()
 		if !isRunning {
 			t.Error("checkpoints may begin before the guest has continued")
 		}

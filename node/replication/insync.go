@@ -23,6 +23,9 @@ type syncMarker struct {
 	status interface {
 		setStopReason(reason string) (before string)
 	}
+	eligibility interface {
+		markOutdated(ctx context.Context) error
+	}
 	verifier interface {
 		onReplicaRepaired(p *checkpoint.Protector)
 	}
@@ -79,4 +82,29 @@ func (s *syncMarker) markBootable(ctx context.Context) (marked bool, _ error) {
 	s.host.Journal.Record(events.Info, "replica-bootable", s.guest.Name(),
 		fmt.Sprintf("the disks of %s are in sync on node %s; until %s, a failover boots the guest", s.guest.Name(), s.partner.ReplicaNode(), until))
 	return true, nil
+}
+
+// replicaIn returns the replica's state as a protector of the given epoch sees it.
+func (s *syncMarker) replicaIn(epoch uint64) checkpoint.ReplicaState { return epochReplica{s, epoch} }
+
+// epochReplica implements checkpoint.ReplicaState.
+type epochReplica struct {
+	marker *syncMarker
+	epoch  uint64
+}
+
+func (r epochReplica) IsOutdated() bool { return isOutdatedIn(r.marker.guest, r.epoch) }
+
+func (r epochReplica) MarkOutdated(ctx context.Context) error {
+	return r.marker.eligibility.markOutdated(ctx)
+}
+
+func (r epochReplica) MarkInSync(ctx context.Context) error { return r.marker.onSynced(ctx) }
+
+func (r epochReplica) MarkBootable(ctx context.Context) (bool, error) {
+	return r.marker.markBootable(ctx)
+}
+
+func (r epochReplica) SkipsRounds() bool {
+	return r.marker.host.Peers.Info(r.marker.partner.ReplicaNode()).KeepsWrites
 }

@@ -65,10 +65,10 @@ func NewPrimary(host *Service, guest *state.Guest) *Primary {
 	}
 	reconfig := &reconfigSlot{guest: guest, hold: hold, eligibility: eligibility, holder: holder}
 
-	marker := &syncMarker{guest: guest, host: host, partner: partner, status: status, verifier: verifier}
+	marker := &syncMarker{guest: guest, host: host, partner: partner, status: status, eligibility: eligibility, verifier: verifier}
 	configurer := &protectorConfigurer{
 		guest: guest, host: host,
-		pacer: pacer, partner: partner, images: images, dirty: dirty, output: output, hold: hold, eligibility: eligibility, marker: marker,
+		pacer: pacer, images: images, dirty: dirty, output: output, hold: hold, marker: marker,
 	}
 	protectors := &protectorKeeper{
 		guest: guest, host: host,

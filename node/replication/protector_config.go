@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"time"
 
 	"vmctl/node/model"
 	"vmctl/node/records"
@@ -23,13 +24,7 @@ type protectorConfigurer struct {
 	guest *state.Guest
 	host  *Service
 
-	pacer interface {
-		current() checkpoint.MigrationThrottle
-		diskRate() int64
-	}
-	partner interface {
-		ReplicaNode() string
-	}
+	pacer  MigrationThrottler
 	images interface {
 		diskFiles() (paths []string)
 	}
@@ -42,16 +37,9 @@ type protectorConfigurer struct {
 		checkpoint.FlushGate
 		budget() checkpoint.OutputBufferingBudget
 	}
-	hold interface {
-		onDisksInSync()
-		IsHoldingGuest() bool
-	}
-	eligibility interface {
-		markOutdated(ctx context.Context) error
-	}
+	hold   checkpoint.GuestHold
 	marker interface {
-		onSynced(ctx context.Context) error
-		markBootable(ctx context.Context) (marked bool, _ error)
+		replicaIn(epoch uint64) checkpoint.ReplicaState
 	}
 }
 
@@ -63,17 +51,10 @@ func (s *protectorConfigurer) protectorConfig(m *state.Machine, level string, di
 		ResyncBitmapFile: mirror.ResyncBitmapFileOptions{
 			Path: run.DiskDirtyBitmapPath(layout), QEMUInstanceID: fmt.Sprintf("%s %d", vm.HostBootID(), pid), ReuseExistingFile: m.StartedByPreviousAgent,
 		},
-		ResyncRate: s.pacer.diskRate,
-		Mirror:     m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, Machine: m,
-		SpareMemory:         func() int64 { return s.host.Guests.SpareBytesForRAMCopy(s.guest) },
-		SpendMemory:         s.host.Guests.SpendSpareBytes,
-		Outdated:            isOutdatedIn(s.guest, m.Epoch),
-		IsOutdated:          func() bool { return isOutdatedIn(s.guest, m.Epoch) },
-		MarkReplicaOutdated: s.eligibility.markOutdated, MarkReplicaInSync: s.marker.onSynced,
-		IsGuestHeld: s.hold.IsHoldingGuest, OnDisksInSync: s.hold.onDisksInSync,
-		BandwidthArbiter: s.host.bandwidth, MigrationThrottle: s.pacer.current, PauseSerializer: s.host.pauses, Log: s.guest.Log,
-		DiskFiles: s.images.diskFiles, Discarder: m.ImageDiscarder(), MayDeferFlush: s.mayDeferFlush,
-		IsPausedForCheckpoints: func() bool { return s.guest.Spec().Protection.ResumesOnFailover() },
+		Mirror: m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, Machine: m,
+		DiskFiles: s.images.diskFiles, Discarder: m.ImageDiscarder(), DiskPolicy: diskPolicy{s.guest, s.pacer},
+		Outdated: isOutdatedIn(s.guest, m.Epoch), Replica: s.marker.replicaIn(m.Epoch), Hold: s.hold,
+		Memory: memoryBudget{s.guest, s.host.Guests}, BandwidthArbiter: s.host.bandwidth, PauseSerializer: s.host.pauses, Log: s.guest.Log,
 		ActivityLog: &checkpoint.ActivityLogConfig{
 			Ledger: s.guest.Ledger(), WriteTracker: diskTracking(s.guest, m),
 			ConnectToGuard: func(ctx context.Context) (io.Closer, error) {
@@ -88,13 +69,8 @@ func (s *protectorConfigurer) protectorConfig(m *state.Machine, level string, di
 	}
 	if (specs.Protection{Level: level}).ResumesOnFailover() {
 		config.RAMPath, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())
-		config.Output, config.OutputBufferingBudget = s.output, s.output.budget
-		config.FlushGate = s.output
-		config.MarkReplicaBootable = s.marker.markBootable
-		config.IsMigrationRound = func() bool { return !s.guest.State().Record().OwnProtection().ResumesOnFailover() }
-		config.PeerSkipsRounds = func() bool { return s.host.Peers.Info(s.partner.ReplicaNode()).KeepsWrites }
-		config.ClockLag = m.GuestClockLostTime
-		config.Connections = func() []byte { return m.Connections.Load().EncodedConnections() } // m.Connections is set before the first checkpoint
+		config.Output, config.FlushGate = s.output, s.output
+		config.CheckpointPolicy = checkpointPolicy{guest: s.guest, machine: m, pacer: s.pacer, output: s.output}
 		config.DirtyPageLog, config.SyncVideoRAM = s.dirty.dirtyLog(m), s.dirty.videoRAMRefresher(m)
 	}
 	return config
@@ -104,8 +80,56 @@ func sequenceCounterPath(g *state.Guest) string {
 	return filepath.Join(g.Layout.State, "sequence")
 }
 
-// mayDeferFlush reports whether the guest is promised only its last checkpoint, and the partner can resume one.
-func (s *protectorConfigurer) mayDeferFlush() bool {
-	now := s.guest.State()
+// diskPolicy implements checkpoint.DiskPolicy.
+type diskPolicy struct {
+	guest *state.Guest
+	pacer MigrationThrottler
+}
+
+func (p diskPolicy) ResyncRate() int64 { return p.pacer.diskRate() }
+
+func (p diskPolicy) IsPausedForCheckpoints() bool {
+	return p.guest.Spec().Protection.ResumesOnFailover()
+}
+
+// MayDeferFlush reports whether the guest is promised only its last checkpoint, and the partner can resume one.
+func (p diskPolicy) MayDeferFlush() bool {
+	now := p.guest.State()
 	return now.ReplicationPhase() == state.Synced && now.Record().OwnProtection().ResumesOnFailover() && now.QEMUCompatCheckResult().State == model.TrialLoads
 }
+
+// checkpointPolicy implements checkpoint.CheckpointPolicy for one QEMU.
+type checkpointPolicy struct {
+	guest   *state.Guest
+	machine *state.Machine
+	pacer   MigrationThrottler
+	output  interface {
+		budget() checkpoint.OutputBufferingBudget
+	}
+}
+
+func (p checkpointPolicy) OutputBufferingBudget() checkpoint.OutputBufferingBudget {
+	return p.output.budget()
+}
+
+func (p checkpointPolicy) MigrationThrottle() checkpoint.MigrationThrottle { return p.pacer.current() }
+
+func (p checkpointPolicy) IsMigrationRound() bool {
+	return !p.guest.State().Record().OwnProtection().ResumesOnFailover()
+}
+
+func (p checkpointPolicy) ClockLag() time.Duration { return p.machine.GuestClockLostTime() }
+
+func (p checkpointPolicy) Connections() []byte {
+	return p.machine.Connections.Load().EncodedConnections() // it is set before the first checkpoint
+}
+
+// memoryBudget implements checkpoint.MemoryBudget.
+type memoryBudget struct {
+	guest  *state.Guest
+	guests Guests
+}
+
+func (b memoryBudget) Spare() int64 { return b.guests.SpareBytesForRAMCopy(b.guest) }
+
+func (b memoryBudget) Spend(bytes int64) { b.guests.SpendSpareBytes(bytes) }

@@ -33,8 +33,8 @@ func (s *replicaLink) sendRounds(ctx context.Context, m *state.Machine, disks *c
 		return err
 	}
 	config := s.configurer.protectorConfig(m, specs.ProtectResume, s.protectors.mirroredDisks())
-	config.Output, config.MarkReplicaInSync = nil, func(context.Context) error { s.status.endFirstRound(); return nil }
-	config.FlushGate = nil
+	config.Output, config.FlushGate = nil, nil
+	config.Replica = roundsReplica{config.Replica, s.status}
 	unlock, err := s.holder.lockCaptures(ctx) // see runProtected
 	if err != nil {
 		return nil
@@ -61,6 +61,17 @@ func (s *replicaLink) sendRounds(ctx context.Context, m *state.Machine, disks *c
 		return nil
 	}
 	return err
+}
+
+// roundsReplica is the replica's state for the protector of the rounds. Only the link of the disks marks it in sync.
+type roundsReplica struct {
+	checkpoint.ReplicaState
+	status interface{ endFirstRound() }
+}
+
+func (r roundsReplica) MarkInSync(context.Context) error {
+	r.status.endFirstRound()
+	return nil
 }
 
 // MigrationThrottler controls how fast a guest's disks and memory are copied to the partner.

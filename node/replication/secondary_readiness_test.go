@@ -129,7 +129,7 @@ func TestNoUndoLogWithoutCheckpoints(t *testing.T) {
 
 func TestFlushesWaitUntilThePeerCanResume(t *testing.T) {
 	g := statetest.NewGuest(t, "a")
-	s := &protectorConfigurer{guest: g.Guest}
+	s := diskPolicy{guest: g.Guest}
 	statetest.SetState(g.Guest, func(g *statetest.StateFields) { g.Record.Spec.Protection.Level = specs.ProtectResume })
 	for _, step := range []struct {
 		name string
@@ -145,7 +145,7 @@ func TestFlushesWaitUntilThePeerCanResume(t *testing.T) {
 			})
 		}, false},
 	} {
-		if step.do(); s.mayDeferFlush() != step.want {
+		if step.do(); s.MayDeferFlush() != step.want {
 			t.Errorf("%s, a flush may be deferred: %v", step.name, !step.want)
 		}
 	}

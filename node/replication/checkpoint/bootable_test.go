@@ -22,20 +22,20 @@ func TestBootableReplica(t *testing.T) {
 			p, dial := guest.protect(t, nil)
 			var steps []string
 			errSynced := errors.New("synced")
-			p.config.OutputBufferingBudget = func() OutputBufferingBudget { return OutputBufferingBudget{Latency: test.latency} }
-			p.config.MarkReplicaBootable = func(context.Context) (bool, error) { steps = append(steps, "bootable"); return true, nil }
-			p.config.MarkReplicaOutdated = func(ctx context.Context) error {
+			p.config.CheckpointPolicy = fixedPolicy{budget: OutputBufferingBudget{Latency: test.latency}}
+			replicaStateOf(p).markBootable = func(context.Context) (bool, error) { steps = append(steps, "bootable"); return true, nil }
+			replicaStateOf(p).markOutdated = func(ctx context.Context) error {
 				if guest.replica.HasCommittedSinceOpen() {
 					t.Error("the replica was outdated only after it had committed a checkpoint")
 				}
 				steps = append(steps, "outdated")
 				return nil
 			}
-			p.config.MarkReplicaInSync = func(context.Context) error { return errSynced }
+			replicaStateOf(p).markInSync = func(context.Context) error { return errSynced }
 			for range 2 { // the second link finds a checkpoint, from which a failover must not resume yet
 				commits := 0
 				p.config.Output = &fakeOutput{released: func() {
-					if commits++; commits <= 2 { // further checkpoints run concurrently with MarkReplicaInSync
+					if commits++; commits <= 2 { // further checkpoints run concurrently with MarkInSync
 						steps = append(steps, "commit")
 					}
 				}}
@@ -68,11 +68,11 @@ func TestUnbufferedCheckpointIsNotResumed(t *testing.T) {
 	p, dial := guest.protect(t, nil)
 	errSynced := errors.New("synced")
 	var boots []bool
-	p.config.OutputBufferingBudget = func() OutputBufferingBudget { return OutputBufferingBudget{Latency: time.Millisecond} }
-	p.config.PeerSkipsRounds = func() bool { return true }
-	p.config.MarkReplicaBootable = func(context.Context) (bool, error) { return true, nil }
-	p.config.MarkReplicaOutdated = func(context.Context) error { return errors.New("the replica was outdated") }
-	p.config.MarkReplicaInSync = func(context.Context) error { return errSynced }
+	p.config.CheckpointPolicy = fixedPolicy{budget: OutputBufferingBudget{Latency: time.Millisecond}}
+	replicaStateOf(p).skipsRounds = true
+	replicaStateOf(p).markBootable = func(context.Context) (bool, error) { return true, nil }
+	replicaStateOf(p).markOutdated = func(context.Context) error { return errors.New("the replica was outdated") }
+	replicaStateOf(p).markInSync = func(context.Context) error { return errSynced }
 	p.config.Output = &unbufferedAtFirst{fakeOutput: fakeOutput{released: func() { boots = append(boots, guest.replica.IsReceivingMigrationRounds()) }}}
 	if err := p.ReplicateOverLink(t.Context(), nil, dial, everyMillisecond); !errors.Is(err, errSynced) || !boots[0] || boots[1] {
 		t.Errorf("the link ended with %v; after each checkpoint, a failover boots the guest: %v", err, boots)

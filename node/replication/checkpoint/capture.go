@@ -41,7 +41,7 @@ func (p *Protector) framesToReplay(sequence uint64) []byte {
 
 // checkpoint captures a checkpoint and sends it.
 func (p *Protector) checkpoint(ctx context.Context) (Stats, error) {
-	return takeCheckpoint(ctx, p, p.config.IsOutdated)
+	return takeCheckpoint(ctx, p, p.config.Replica.IsOutdated)
 }
 
 // takeCheckpoint implements checkpoint. isOutdated reports whether the peer may discard its current
@@ -76,7 +76,7 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 	out.Output = p.framesToReplay(out.Sequence)
 	out.BeforeCommit = func() error { check.Wait(); return cmp.Or(checkErr, p.beforeCommit(ctx)) }
 	out.Outdated, out.OutputAwaitsCommit = isOutdated != nil && isOutdated(), p.budget().Latency > 0
-	out.IsMigrationRound = p.config.IsMigrationRound != nil && p.config.IsMigrationRound() || p.mustNotBeResumed(out)
+	out.IsMigrationRound = (p.config.CheckpointPolicy != nil && p.config.CheckpointPolicy.IsMigrationRound()) || p.mustNotBeResumed(out)
 	sent, err := p.sender.SendCheckpoint(ctx, out)
 	if check.Wait(); checkErr != nil {
 		return Stats{}, fmt.Errorf("take a checkpoint: %w", checkErr)

@@ -135,7 +135,7 @@ func (g *fakeGuest) protect(t testing.TB, slow func(net.Conn) net.Conn) (*Protec
 	g.replica = r
 	p, err := NewProtector(ProtectorConfig{
 		UUID: "g", Epoch: 1, RAMPath: g.path, RAMSize: int64(len(g.ram)), SequenceCounterPath: filepath.Join(dir, "counter"),
-		Machine: g, MarkReplicaInSync: func(context.Context) error { return nil },
+		Machine: g, Replica: &fakeReplicaState{},
 		DirtyPageLog: g.dirtyLog(t), Log: slog.New(slog.DiscardHandler),
 		// The tests must not depend on the speed of the machine.
 		testAckTimeout:   time.Hour,

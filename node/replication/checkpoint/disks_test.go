@@ -47,7 +47,7 @@ func newTestAgent(t *testing.T, config ProtectorConfig, file string, load bool) 
 	go func() { result <- owner.Serve(ctx, listeners) }()
 	stop := func() { cancel(); result <- <-result }
 	t.Cleanup(stop)
-	config.MarkReplicaInSync = nothing
+	config.Replica = &fakeReplicaState{}
 	return testAgent{&Protector{config: config, replicator: owner, mirrorErr: make(chan error, 1)}, stop}
 }
 

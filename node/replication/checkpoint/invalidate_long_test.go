@@ -25,7 +25,7 @@ func TestInvalidateDuringCheckpoint(t *testing.T) {
 		p, dial := g.protect(t, func(c net.Conn) net.Conn { return slowConn{c, 40 << 20} })
 		ctx, cancel := context.WithCancel(t.Context())
 		synced := make(chan struct{}, 1)
-		p.config.MarkReplicaInSync = func(context.Context) error { synced <- struct{}{}; return nil }
+		replicaStateOf(p).markInSync = func(context.Context) error { synced <- struct{}{}; return nil }
 		done := make(chan error, 1)
 		go func() { done <- p.ReplicateOverLink(ctx, nil, dial, func() time.Duration { return time.Millisecond }) }()
 		<-synced

@@ -68,12 +68,12 @@ func (p *Protector) checkpointLoop(ctx context.Context, interval func() time.Dur
 			}
 		case committed && loop.stage == awaitingBufferedCheckpoint:
 			loop.stage = markingInSync
-			marking.Go(func() { marked <- p.config.MarkReplicaInSync(ctx) })
+			marking.Go(func() { marked <- p.config.Replica.MarkInSync(ctx) })
 		}
 		if loop.stage == markingInSync {
 			p.output.add(began)
 			// Wait here rather than in waitForNextCheckpoint, which could start a switchover before
-			// the MarkReplicaInSync call has returned.
+			// the MarkInSync call has returned.
 			select {
 			case err := <-marked:
 				if err != nil {
@@ -98,7 +98,7 @@ func (p *Protector) afterFirstCheckpoint(ctx context.Context) (linkStage, error)
 			return awaitingBufferedCheckpoint, err
 		}
 	}
-	return markedInSync, p.config.MarkReplicaInSync(ctx)
+	return markedInSync, p.config.Replica.MarkInSync(ctx)
 }
 
 // attemptCheckpoint takes one checkpoint, or skips it for a reason that may pass. next returns when the
@@ -275,10 +275,10 @@ func outputPending(output OutputBuffer) <-chan time.Time {
 const connectionsInterval = 100 * time.Millisecond
 
 func (p *Protector) sendConnections(ctx context.Context) error {
-	if p.config.Connections == nil {
+	if p.config.CheckpointPolicy == nil {
 		return nil
 	}
-	open := p.config.Connections()
+	open := p.config.CheckpointPolicy.Connections()
 	if bytes.Equal(open, p.sentConnections) {
 		return nil
 	}
@@ -332,16 +332,16 @@ func (p *Protector) markLoopRunning() (end func()) {
 // has no older checkpoint could already boot the guest, as with protection restart. Such a replica is
 // called bootable.
 
-// markBootable lets the peer fail over by booting the guest, if the configuration allows that. The caller must
+// markBootable lets the peer fail over by booting the guest, if the ReplicaState allows that. The caller must
 // then run the returned function, which watches the mirrors in place of the checkpoints until the first is committed.
 func (p *Protector) markBootable(ctx context.Context) (watch func() error, _ error) {
-	if p.config.MarkReplicaBootable == nil {
+	if p.diskOwner != nil { // only the link of the disks makes the replica eligible
 		return nil, nil
 	}
 	if err := p.checkMirrors(ctx); err != nil { // the boot files may have taken long since the end of the resync
 		return nil, err
 	}
-	if marked, err := p.config.MarkReplicaBootable(ctx); !marked || err != nil {
+	if marked, err := p.config.Replica.MarkBootable(ctx); !marked || err != nil {
 		return nil, err
 	}
 	ctx, p.endBootable = context.WithCancel(ctx)
@@ -356,21 +356,17 @@ func (p *Protector) markBootable(ctx context.Context) (watch func() error, _ err
 // Output buffering starts only after the first checkpoint, so resuming that checkpoint would undo writes that the guest has
 // confirmed to clients. A failover to a bootable replica must boot such a guest, or must not happen.
 
-func (p *Protector) peerSkipsRounds() bool {
-	return p.config.PeerSkipsRounds != nil && p.config.PeerSkipsRounds()
-}
-
 // mustNotBeResumed reports whether a checkpoint is that first one. It is then marked like a round of a migration.
 func (p *Protector) mustNotBeResumed(c replica.OutgoingCheckpoint) bool {
-	return c.OutputAwaitsCommit && !c.OutputBuffered && !c.Outdated && !p.buffersOutput && p.peerSkipsRounds()
+	return c.OutputAwaitsCommit && !c.OutputBuffered && !c.Outdated && !p.buffersOutput && p.config.Replica.SkipsRounds()
 }
 
 // beforeCommit outdates a bootable replica again if the peer would ignore that mark.
 func (p *Protector) beforeCommit(ctx context.Context) error {
-	if p.endBootable == nil || p.budget().Latency == 0 || p.peerSkipsRounds() {
+	if p.endBootable == nil || p.budget().Latency == 0 || p.config.Replica.SkipsRounds() {
 		return nil
 	}
-	return p.config.MarkReplicaOutdated(ctx)
+	return p.config.Replica.MarkOutdated(ctx)
 }
 
 func (p *Protector) stopBootableWatch() {

@@ -77,11 +77,10 @@ func newOrphanedGuest(t *testing.T) *orphanedGuest {
 // agent starts a new agent, with the replica outdated.
 func (g *orphanedGuest) agent() *Protector {
 	g.t.Helper()
-	nothing := func(context.Context) error { return nil }
 	p, err := NewProtector(ProtectorConfig{
 		UUID: "g", Epoch: 1, RAMPath: filepath.Join(g.dir, "ram"), RAMSize: testRAMSize, SequenceCounterPath: filepath.Join(g.dir, "counter"),
 		Disks: g.config.Disks, Mirror: g.config.Mirror, MirrorTargetSocket: g.config.MirrorTargetSocket, NBDSocket: g.config.NBDSocket,
-		Machine: g, Outdated: true, MarkReplicaOutdated: nothing, MarkReplicaInSync: nothing,
+		Machine: g, Outdated: true, Replica: &fakeReplicaState{},
 		Log: slog.New(slog.DiscardHandler), ackDeadline: 2 * time.Second,
 		testPauseTimeout: time.Hour,
 	})

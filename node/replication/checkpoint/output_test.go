@@ -40,7 +40,7 @@ func TestSkippedCheckpointsCloseLinkToReleaseOutput(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			p.config.testAckTimeout = time.Nanosecond
-			p.config.OutputBufferingBudget = func() OutputBufferingBudget { return OutputBufferingBudget{Latency: test.latency} }
+			p.config.CheckpointPolicy = fixedPolicy{budget: OutputBufferingBudget{Latency: test.latency}}
 			p.config.Output = &fakeOutput{strict: test.strict, released: func() {}}
 			tries := 0
 			p.config.SyncVideoRAM = func(context.Context) error {
@@ -72,7 +72,7 @@ func TestOutputIsReleasedWhileSyncedBlocks(t *testing.T) {
 			close(enough)
 		}
 	}}
-	p.config.MarkReplicaInSync = func(ctx context.Context) error {
+	replicaStateOf(p).markInSync = func(ctx context.Context) error {
 		select {
 		case <-enough:
 			return refused
@@ -113,7 +113,7 @@ func TestBufferedCheckpoint(t *testing.T) {
 	g := &observedGuest{fakeGuest: newFakeGuest(t, 1<<20, touch(3))}
 	p, dial := g.protect(t, nil)
 	p.config.Machine = g
-	p.config.OutputBufferingBudget = func() OutputBufferingBudget { return OutputBufferingBudget{Latency: time.Second} }
+	p.config.CheckpointPolicy = fixedPolicy{budget: OutputBufferingBudget{Latency: time.Second}}
 	stream, _, _ := dial(t.Context())
 	if _, err := p.sender.Attach(t.Context(), stream); err != nil {
 		t.Fatal(err)

@@ -111,7 +111,7 @@ func TestSkippedCheckpointsKeepTheLinkWhileNothingIsHeld(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		p.config.testAckTimeout = time.Second
-		p.config.OutputBufferingBudget = func() OutputBufferingBudget { return OutputBufferingBudget{Latency: time.Second, OnlyAfterFlush: true} }
+		p.config.CheckpointPolicy = fixedPolicy{budget: OutputBufferingBudget{Latency: time.Second, OnlyAfterFlush: true}}
 		p.config.Output = &fakeOutput{released: func() {}}
 		p.config.FlushGate = &fakeFlushGate{held: held}
 		tries := 0

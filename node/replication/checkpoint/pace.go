@@ -31,10 +31,10 @@ type MigrationThrottle struct {
 const maxSlowdownPause = 250 * time.Millisecond
 
 func (p *Protector) pace() MigrationThrottle {
-	if p.config.MigrationThrottle == nil {
+	if p.config.CheckpointPolicy == nil {
 		return MigrationThrottle{}
 	}
-	return p.config.MigrationThrottle()
+	return p.config.CheckpointPolicy.MigrationThrottle()
 }
 
 // extendPause prolongs a pause by as much as MigrationThrottle.Slowdown requires. Waiting uses no

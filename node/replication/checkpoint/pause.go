@@ -190,8 +190,8 @@ func (p *Protector) pauseGuest(ctx context.Context, captured *capturedState, tim
 	if !running && state != "paused" {
 		return fmt.Errorf("the guest is %s", state)
 	}
-	if p.config.ClockLag != nil {
-		captured.ClockLag = p.config.ClockLag()
+	if p.config.CheckpointPolicy != nil {
+		captured.ClockLag = p.config.CheckpointPolicy.ClockLag()
 	}
 	captured.requestedAt = time.Now()
 	captured.announcedAt = captured.requestedAt
@@ -270,8 +270,8 @@ func (p *Protector) captureConcurrently(ctx context.Context, captured *capturedS
 		}
 		devices <- err
 	}()
-	if p.config.Connections != nil {
-		captured.Connections = p.config.Connections()
+	if p.config.CheckpointPolicy != nil {
+		captured.Connections = p.config.CheckpointPolicy.Connections()
 	}
 	captured.memory, err = p.captureMemory(ctx, captured)
 	if deviceErr := <-devices; deviceErr != nil {
@@ -370,8 +370,8 @@ func (p *Protector) hostUSB() (hostUSBMachine, bool) {
 // disagree with its event ring in memory, and the resumed guest would lose the controller. The loop ends because a
 // paused guest queues no new transfers.
 func (p *Protector) captureUntilUSBIdle(ctx context.Context, captured *capturedState) (err error) {
-	if p.config.Connections != nil {
-		captured.Connections = p.config.Connections()
+	if p.config.CheckpointPolicy != nil {
+		captured.Connections = p.config.CheckpointPolicy.Connections()
 	}
 	var before []byte
 	for copied := false; ; copied = true {

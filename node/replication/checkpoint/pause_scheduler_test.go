@@ -65,8 +65,8 @@ func TestHungPauseDelaysOthersOnlyBriefly(t *testing.T) {
 // extended to slow it down.
 func TestSlowdownReleasesThePauseSlot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		throttle := func() MigrationThrottle { return MigrationThrottle{Slowdown: 0.5} }
-		p := &Protector{config: ProtectorConfig{PauseSerializer: NewGuestPauseSerializer(2), MigrationThrottle: throttle}, resumedAt: time.Now()}
+		policy := fixedPolicy{throttle: MigrationThrottle{Slowdown: 0.5}}
+		p := &Protector{config: ProtectorConfig{PauseSerializer: NewGuestPauseSerializer(2), CheckpointPolicy: policy}, resumedAt: time.Now()}
 		time.Sleep(time.Second)
 		slowed := capturedState{wasRunning: true, requestedAt: time.Now(), releaseSlot: p.config.PauseSerializer.acquire(t.Context())}
 		var other sync.WaitGroup

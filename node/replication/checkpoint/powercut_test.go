@@ -166,11 +166,14 @@ func (m *powerCutRun) start(outdated bool) {
 	config := ProtectorConfig{
 		UUID: "g", Epoch: testEpoch, SequenceCounterPath: filepath.Join(m.dir, "counter"), Machine: m.guest,
 		Disks: m.guest.disks, Mirror: healthyMirror{}, MirrorTargetSocket: m.guest.targetPath(), NBDSocket: m.guest.exportPath(),
-		Outdated: outdated, MarkReplicaOutdated: m.degrade, MarkReplicaInSync: m.synced, Log: slog.New(slog.DiscardHandler),
-		ackDeadline: 100 * time.Millisecond, ResyncRate: func() int64 { return m.rate },
+		Outdated: outdated, Log: slog.New(slog.DiscardHandler),
+		ackDeadline: 100 * time.Millisecond, DiskPolicy: limitedResync(func() int64 { return m.rate }),
 		testPauseTimeout: time.Hour,
-		IsOutdated:       func() bool { m.syncMu.Lock(); defer m.syncMu.Unlock(); return !m.inSync },
-		SpareMemory:      func() int64 { return testRAMSize },
+		Replica: &fakeReplicaState{
+			markOutdated: m.degrade, markInSync: m.synced,
+			isOutdated: func() bool { m.syncMu.Lock(); defer m.syncMu.Unlock(); return !m.inSync },
+		},
+		Memory: fixedMemory(testRAMSize),
 	}
 	if m.resume {
 		config.RAMPath, config.RAMSize = m.guest.ramPath(), testRAMSize

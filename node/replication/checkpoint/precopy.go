@@ -144,8 +144,8 @@ type precopyHistory struct {
 // bufferLimit returns the current maximum size of the buffer.
 func (p *Protector) bufferLimit() int64 {
 	limit := 2 * p.config.RAMSize // so that the share of pre-copy holds all pages
-	if p.config.SpareMemory != nil {
-		limit = min(limit, p.copy.Buffer().AllocatedBytes()+p.config.SpareMemory())
+	if p.config.Memory != nil {
+		limit = min(limit, p.copy.Buffer().AllocatedBytes()+p.config.Memory.Spare())
 	}
 
 	return max(bufferSize(p.config.RAMSize), limit)
@@ -157,8 +157,8 @@ func (p *Protector) fillBuffer(ctx context.Context, maxBytes int64, threads int)
 	stats, err := p.copy.FillBuffer(ctx, maxBytes, threads)
 
 	growth := p.PageBufferBytes() - before
-	if growth > 0 && p.config.SpendMemory != nil {
-		p.config.SpendMemory(growth)
+	if growth > 0 && p.config.Memory != nil {
+		p.config.Memory.Spend(growth)
 	}
 
 	return stats, err

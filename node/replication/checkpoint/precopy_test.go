@@ -115,7 +115,7 @@ func TestLastingOverloadReleasesBufferedOutput(t *testing.T) {
 	g.dirtyAll()
 	g.checkpoint(t, p)
 	p.lastPrecopy.changed = 0
-	p.config.OutputBufferingBudget = func() OutputBufferingBudget { return OutputBufferingBudget{Latency: time.Millisecond} }
+	p.config.CheckpointPolicy = fixedPolicy{budget: OutputBufferingBudget{Latency: time.Millisecond}}
 	p.buffersOutput = true
 	large := Stats{PageBytes: 40 << 20}
 	longAgo := time.Now().Add(-2 * p.config.testAckTimeout)
@@ -222,7 +222,7 @@ func (g *fakeGuest) dirtyAll() {
 func TestBufferStaysBounded(t *testing.T) {
 	const size = 48 << 20
 	g, p := newAttachedGuest(t, size)
-	p.config.SpareMemory = func() int64 { return 0 }
+	p.config.Memory = fixedMemory(0)
 	g.devices = func(context.Context) ([]byte, error) {
 		if held := p.PageBufferBytes(); held > bufferSize(size) {
 			t.Errorf("the buffer uses %d bytes, over its limit", held)
@@ -242,7 +242,7 @@ func TestBufferStaysBounded(t *testing.T) {
 // except in a live migration.
 func TestPauseOverflows(t *testing.T) {
 	g, p := newAttachedGuest(t, 40<<20)
-	p.config.SpareMemory = func() int64 { return 0 }
+	p.config.Memory = fixedMemory(0)
 	g.checkpoint(t, p)
 	g.beforePause = g.dirtyAll
 	if _, err := p.checkpoint(t.Context()); !errors.Is(err, errOverflow) || !g.running.Load() {

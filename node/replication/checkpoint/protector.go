@@ -13,7 +13,6 @@ import (
 	"vmctl/node/replication/replica"
 	"vmctl/vm"
 	"vmctl/vm/memory"
-	"vmctl/vm/nbd"
 )
 
 // Machine is the part of a running QEMU that a Protector needs.
@@ -90,83 +89,6 @@ type OutputBuffer interface {
 type MirroredDisk struct {
 	Name string
 	Size int64 // virtual size in bytes
-}
-
-// ProtectorConfig describes the guest to protect.
-type ProtectorConfig struct {
-	UUID    string
-	Epoch   uint64
-	RAMPath string // path of the RAM file; empty for disk replication without checkpoints
-	// SyncVideoRAM, if set, copies memory that is private to QEMU into the RAM file while the guest
-	// is paused. It returns ErrCaptureNotReady if the guest cannot be captured at the moment.
-	SyncVideoRAM        func(ctx context.Context) error
-	RAMSize             int64
-	DirtyPageLog        *memory.DirtyLog // tracks the RAM file; if nil, every checkpoint hashes all memory
-	SpecHash            []byte           // hash of the spec that the device state belongs to
-	SequenceCounterPath string           // path of the sequence counter file
-	Disks               []MirroredDisk
-	// DiskFiles returns the current paths of the disk images. It may be nil.
-	DiskFiles              func() []string
-	Mirror                 DiskMirror                     // mirrors Disks
-	Discarder              ImageDiscarder                 // if nil, the guest's discards free no space
-	MayDeferFlush          func() bool                    // see mirror.Options.MayDeferFlush
-	IsPausedForCheckpoints func() bool                    // see mirror.Options.HasCheckpoints
-	MirrorTargetSocket     string                         // Unix socket on which the replicator serves the mirror
-	NBDSocket              string                         // Unix socket on which QEMU exports the disks
-	ResyncBitmapFile       mirror.ResyncBitmapFileOptions // where the map of out-of-sync chunks is stored
-	ActivityLog            *ActivityLogConfig             // if nil, every start of the mirrors causes a full resync
-	ResyncRate             func() int64                   // resync rate limit in bytes per second; nil or 0 for no limit
-	Machine                Machine
-	BandwidthArbiter       *replica.BandwidthArbiter // shares the link with this node's other guests; may be nil
-	PauseSerializer        *GuestPauseSerializer     // serializes the pauses of this node's guests
-
-	// Output buffers the guest's network output. It is nil if output is never buffered.
-	Output OutputBuffer
-	// FlushGate learns of the guest's writes and flushes. It may be nil.
-	FlushGate FlushGate
-	// OutputBufferingBudget returns the allowed cost of output buffering, which determines when checkpoints are
-	// taken. Nil means that output is not buffered.
-	OutputBufferingBudget func() OutputBufferingBudget
-	// MigrationThrottle returns the checkpoint interval and throttling for a live migration in progress. If MigrationThrottle
-	// is nil, checkpoints always use the normal settings.
-	MigrationThrottle func() MigrationThrottle
-	// IsMigrationRound reports whether a failover must not resume the next checkpoint. It may be nil.
-	IsMigrationRound func() bool
-	// PeerSkipsRounds reports whether the peer obeys that mark. It may be nil.
-	PeerSkipsRounds func() bool
-	// IsGuestHeld reports whether the caller keeps the guest stopped, with no write in flight, and holds its run state
-	// lock. OnDisksInSync is called on each link once the disks are in sync, before the first checkpoint. Both may be nil.
-	IsGuestHeld   func() bool
-	OnDisksInSync func()
-	// Connections returns the guest's open network connections. It is nil if they are not tracked.
-	Connections func() []byte
-	// ClockLag returns the time that the guest's clock has lost in pauses. It is nil if that time
-	// is not tracked.
-	ClockLag func() time.Duration
-	// Outdated means that the peer's replica is durably outdated or does not exist when the
-	// Protector is created. Only then may guest writes complete without the replica before the
-	// first connection.
-	Outdated   bool
-	IsOutdated func() bool // reports whether the replica is outdated now; nil if unknown
-	// SpareMemory returns how many bytes of memory this host can spare. It is nil if that is
-	// unknown.
-	SpareMemory func() int64
-	// SpendMemory, if set, deducts the growth of the dirty page buffer from the SpareMemory of all guests.
-	SpendMemory func(bytes int64)
-	// MarkReplicaOutdated durably marks the peer's replica outdated, so that the guest may continue without it;
-	// see mirror.Options.MarkReplicaOutdated.
-	MarkReplicaOutdated func(ctx context.Context) error
-	// MarkReplicaInSync is called when the replica is in sync: after the first checkpoint is committed or, for
-	// a guest without checkpoints, after the disks are resynced.
-	MarkReplicaInSync func(ctx context.Context) error
-	// MarkReplicaBootable, if set, is called when the disks are in sync and the peer has no checkpoint. It reports
-	// whether it has enabled a failover that boots the guest.
-	MarkReplicaBootable func(ctx context.Context) (bool, error)
-	Log                 *slog.Logger
-
-	ackDeadline      time.Duration // for tests; sets mirror.Options.AckTimeout; 0 for the default
-	testAckTimeout   time.Duration // for tests; replaces ackTimeout unless 0
-	testPauseTimeout time.Duration // for tests; replaces pauseTimeout unless 0
 }
 
 // Protector keeps the replica of one running guest up to date. It lives as long as the QEMU
@@ -266,13 +188,17 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 		Outdated:            config.Outdated,
 		IsGuestHeld:         p.isGuestHeld(),
 		ResyncBitmapFile:    config.ResyncBitmapFile,
-		RateLimit:           config.ResyncRate,
-		MarkReplicaOutdated: config.MarkReplicaOutdated,
+		MarkReplicaOutdated: config.Replica.MarkOutdated,
 		MarkReplicaInSync:   p.onDisksSynced,
 		AckTimeout:          config.ackDeadline,
+		OnFlush:             p.startWriteBack,
+		OnWrite:             p.onDiskWrite,
 	}
-	options.MayDeferFlush, options.HasCheckpoints, options.OnFlush = config.MayDeferFlush, config.IsPausedForCheckpoints, p.startWriteBack
-	options.OnWrite = p.onDiskWrite
+	if config.DiskPolicy != nil {
+		options.RateLimit = config.DiskPolicy.ResyncRate
+		options.MayDeferFlush = config.DiskPolicy.MayDeferFlush
+		options.HasCheckpoints = config.DiskPolicy.IsPausedForCheckpoints
+	}
 	if config.FlushGate != nil {
 		options.BeforeFlush = config.FlushGate.BeforeFlush
 	}
@@ -308,19 +234,6 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 		}
 	})
 	return nil
-}
-
-// replicatorDisks returns the disk descriptions for the replicator.
-func (c *ProtectorConfig) replicatorDisks() []mirror.Disk {
-	var disks []mirror.Disk
-	export := c.NBDSocket
-	for _, d := range c.Disks {
-		disks = append(disks, mirror.Disk{
-			Name: d.Name, Size: d.Size, Socket: c.MirrorTargetSocket, RequestLog: vm.RequestLogExport(d.Name),
-			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) { return nbd.Dial(ctx, export, d.Name) },
-		})
-	}
-	return disks
 }
 
 // ackTimeout is how long a checkpoint transfer may make no progress.
@@ -384,7 +297,7 @@ func (p *Protector) removeMirrors(ctx context.Context) error {
 	return p.whilePaused(ctx, p.config.Mirror.ForceStop)
 }
 
-func (p *Protector) isGuestHeld() bool { return p.config.IsGuestHeld != nil && p.config.IsGuestHeld() }
+func (p *Protector) isGuestHeld() bool { return p.config.Hold != nil && p.config.Hold.IsHoldingGuest() }
 
 // onDisksSynced is called by the replicator when a resync is complete. The peer's disks are in sync
 // only if no write has bypassed the mirrors. One check proves that, because a failed mirror stays
@@ -400,7 +313,7 @@ func (p *Protector) onDisksSynced(ctx context.Context) error {
 	if p.sender != nil {
 		return nil // the replica is in sync only after the first checkpoint is committed
 	}
-	return p.config.MarkReplicaInSync(ctx)
+	return p.config.Replica.MarkInSync(ctx)
 }
 
 // DialFunc opens a disk or checkpoint stream to the peer, and returns the peer's description of its
@@ -432,8 +345,8 @@ func (p *Protector) ReplicateOverLink(ctx context.Context, dialDisks, dialCheckp
 	if err := p.FinishAdoption(ctx); err != nil {
 		return err
 	}
-	if p.config.OnDisksInSync != nil {
-		p.config.OnDisksInSync()
+	if p.config.Hold != nil {
+		p.config.Hold.OnDisksInSync()
 	}
 	if p.sender != nil {
 		err := p.sendCheckpoints(ctx, dialCheckpoints, interval)

@@ -12,7 +12,7 @@ import (
 
 func TestQuietGuestRecoversFromAFullBuffer(t *testing.T) {
 	g, p := newAttachedGuest(t, 34<<20) // overflows by no more than convergedPages
-	p.config.SpareMemory = func() int64 { return 0 }
+	p.config.Memory = fixedMemory(0)
 	g.checkpoint(t, p)
 	needtest.That(t, p.copy.HasDirtyTracker(), "userfaultfd")
 
@@ -35,8 +35,7 @@ func TestSpareMemoryIsSpentOnce(t *testing.T) {
 
 	budget := host.NewCheckpointRAMBudget(0)
 	budget.UpdateAndPickCopyToEvict(time.Now(), spare-p.PageBufferBytes(), nil)
-	p.config.SpareMemory = func() int64 { return budget.AllowedGrowthBytes("g", false, time.Now()) }
-	p.config.SpendMemory = budget.Spend
+	p.config.Memory = fakeMemory{spare: func() int64 { return budget.AllowedGrowthBytes("g", false, time.Now()) }, spend: budget.Spend}
 
 	for at := 0; at < 24<<20; at += memory.PageSize {
 		g.ram[at]++

@@ -214,7 +214,7 @@ func (p *Protector) switchOverPostCopy(ctx context.Context, load func(context.Co
 // with the guest's memory added. The second Protector must be closed before p's mirrors are stopped.
 func (p *Protector) WithCheckpoints(config ProtectorConfig) (*Protector, error) {
 	disks := config.Disks
-	config.Disks, config.MarkReplicaBootable = nil, nil
+	config.Disks = nil
 	second, err := NewProtector(config)
 	if err != nil {
 		return nil, fmt.Errorf("add checkpoints: %w", err)

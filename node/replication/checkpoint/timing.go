@@ -183,8 +183,8 @@ func (r *checkpointTiming) next(
 }
 
 func (p *Protector) budget() OutputBufferingBudget {
-	if p.config.OutputBufferingBudget == nil {
+	if p.config.CheckpointPolicy == nil {
 		return OutputBufferingBudget{}
 	}
-	return p.config.OutputBufferingBudget()
+	return p.config.CheckpointPolicy.OutputBufferingBudget()
 }
