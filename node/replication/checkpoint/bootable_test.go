@@ -3,6 +3,7 @@ package checkpoint
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
@@ -76,5 +77,21 @@ func TestUnbufferedCheckpointIsNotResumed(t *testing.T) {
 	p.config.Output = &unbufferedAtFirst{fakeOutput: fakeOutput{released: func() { boots = append(boots, guest.replica.IsReceivingMigrationRounds()) }}}
 	if err := p.ReplicateOverLink(t.Context(), nil, dial, everyMillisecond); !errors.Is(err, errSynced) || !boots[0] || boots[1] {
 		t.Errorf("the link ended with %v; after each checkpoint, a failover boots the guest: %v", err, boots)
+	}
+}
+
+// TestRoundsLeaveFailoverToTheDisks checks the Protector from WithCheckpoints, whose link says nothing about the replica's disks.
+func TestRoundsLeaveFailoverToTheDisks(t *testing.T) {
+	replica := &fakeReplicaState{markBootable: func(context.Context) (bool, error) { return true, nil }}
+	config := ProtectorConfig{Replica: replica, Log: slog.New(slog.DiscardHandler)}
+	rounds, err := new(Protector).WithCheckpoints(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer rounds.Close()
+
+	watch, err := rounds.markBootable(t.Context())
+	if watch != nil || err != nil {
+		t.Errorf("the rounds have tried to enable a failover: %v", err)
 	}
 }
