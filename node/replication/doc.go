@@ -9,6 +9,23 @@
 // must be coordinated with replication: disk growth, hotplug, disk relocation and point-in-time
 // captures.
 //
+// [Primary] itself only orders the steps. Its state belongs to its parts, which [NewPrimary] builds. Each part
+// declares the methods that it needs from the others, and needs only parts that come earlier in this list:
+//   - partnerClient sends requests to the partner, and localImages reads the guest's disks.
+//   - [OutputBuffer] holds the guest's packets, and dirtyLogCache tracks its memory.
+//   - tpmSaver stores the TPM's state, replicaVerifier compares the replica, and exitRecorder notes how QEMU ended.
+//   - statusReporter shows the replica's phase, compatWatcher tests the partner's QEMU, and shutdownDelayer keeps
+//     QEMU alive after the guest's shutdown.
+//   - holdSlot has the guest's hold, failoverEligibility outdates the replica, guestHolder begins a hold, and
+//     reconfigSlot passes a change of the running guest to Replicate.
+//   - syncMarker marks the replica in sync, protectorConfigurer and protectorKeeper provide the
+//     checkpoint.Protector, and replicaLink connects it with the partner.
+//   - offlineCopier, addedDiskCopier and replicaSeeder copy disks beside that link.
+//   - stoppedDiskChanger, diskGrower, hotplugger, [DiskRelocator] and [SnapshotCapturer] carry out the operations.
+//
+// The parts share one lock, pauseMu. It is taken before QEMU's run state lock, and the hold of a running guest
+// keeps both until it ends.
+//
 // Invariants:
 //   - The replica is durably marked outdated before any write bypasses it.
 //   - A guest without mirrors runs only with an outdated replica; otherwise it is held (hold.go).

@@ -143,8 +143,8 @@ func (s *replicaLink) openReplication(ctx context.Context, m *state.Machine, pur
 	}
 	now, isHeld := s.guest.State(), s.hold.IsHoldingGuest()
 	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
-		Seat: now.Seat(), Epoch: m.Epoch, Disks: s.protectors.mirroredDisks(), From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.partner.replicaPools(),
-		InSync: isHeld || mustBeEqual, Alteration: s.guest.Ledger().LastAlteration(),
+		Seat: now.Seat(), Epoch: m.Epoch, Disks: s.protectors.mirroredDisks(), From: now.LocalState().From, Spec: now.Record().Revision(),
+		Pools: s.partner.replicaPools(), InSync: isHeld || mustBeEqual, Alteration: s.guest.Ledger().LastAlteration(),
 	})
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err

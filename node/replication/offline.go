@@ -73,7 +73,8 @@ func (s *offlineCopier) ResyncStoppedGuest(ctx context.Context, progress func(mi
 
 // mayKeepStoppedInSync is mayKeepInSync for a stopped guest. If it returns true, the partner has dropped its checkpoint.
 func (s *offlineCopier) mayKeepStoppedInSync(ctx context.Context) bool {
-	return s.guest.State().LocalState().Restore == nil && s.eligibility.mayKeepInSync(ctx) && s.images.checkImagesUnedited(ctx) == nil && s.eligibility.fallBackToBoot(ctx) == nil
+	return s.guest.State().LocalState().Restore == nil && s.eligibility.mayKeepInSync(ctx) &&
+		s.images.checkImagesUnedited(ctx) == nil && s.eligibility.fallBackToBoot(ctx) == nil
 }
 
 // resyncStopped does the work of ResyncStoppedGuest. If isEligible is set, the replica is not outdated, and is resynced like

@@ -6,7 +6,7 @@
 // This package orders the steps, and other packages perform them: memory (dirty pages), replica
 // (staging and commit), mirror (disk writes), undo (disk rollback) and nbd (QEMU's disk protocol).
 // It must not know who may own a guest, how to find the peer, or how to talk to QEMU. The caller
-// supplies a [Machine], the disk mirrors, streams and callbacks.
+// supplies a [Machine], the disk mirrors, the streams and the other interfaces of [ProtectorConfig].
 //
 // Invariants:
 //   - The guest is paused while RAM, device state and the marker are captured. If the agent does
