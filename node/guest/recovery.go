@@ -36,7 +36,17 @@ type HostRecoverer struct {
 type Recoverers struct {
 	OfGuest map[operation.Kind]Recoverer
 	OfHost  map[operation.Kind]HostRecoverer
+
+	mistakes *[]error
 }
+
+// NewRecoverers returns an empty table. Its copies share their content.
+func NewRecoverers() Recoverers {
+	return Recoverers{OfGuest: map[operation.Kind]Recoverer{}, OfHost: map[operation.Kind]HostRecoverer{}, mistakes: new([]error)}
+}
+
+// Err returns the registrations that have failed. The agent must not start with any.
+func (r Recoverers) Err() error { return errors.Join(*r.mistakes...) }
 
 // ErrGaveUp marks the failure of a last step, such as a start, that would also have ended the command.
 var ErrGaveUp = errors.New("its last step has failed")
