@@ -20,7 +20,6 @@ import (
 	"vmctl/node/lease"
 	"vmctl/node/metrics"
 	"vmctl/node/monitor"
-	"vmctl/node/operation"
 	"vmctl/node/peerapi"
 	"vmctl/node/pool"
 	"vmctl/node/records"
@@ -72,7 +71,7 @@ func (n *Node) wire(ctx context.Context) (err error) {
 		n.config.Mistake = configAlarmText("a notification target is unusable", err)
 	}
 	p := parts{presence: cluster.NewPresence(n.config.Name)} // dates the agent's start, so it precedes the slow probes
-	p.recoverers = guest.Recoverers{OfGuest: map[operation.Kind]guest.Recoverer{}, OfHost: map[operation.Kind]guest.HostRecoverer{}}
+	p.recoverers = guest.NewRecoverers()
 	if p.program, err = os.Executable(); err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
@@ -86,6 +85,9 @@ func (n *Node) wire(ctx context.Context) (err error) {
 		if err := step(ctx, &p); err != nil {
 			return err
 		}
+	}
+	if err := p.recoverers.Err(); err != nil {
+		return err
 	}
 	if err := n.base.Guests.UndoInterruptedCreations(); err != nil {
 		n.log.Warn("cannot undo the creation of a guest that an earlier agent has left", "error", err)
