@@ -132,7 +132,7 @@ func (g *Guest) InformOrOutdatePartner(ctx context.Context) error {
 }
 
 // MakeFinal returns nil once no failover can undo the stored state of an operation.
-func (g *Guest) MakeFinal(ctx context.Context, op operation.Record) error {
+func (g *Guest) MakeFinal(ctx context.Context, op operation.Header) error {
 	if err := g.InformOrOutdatePartner(ctx); err != nil {
 		return err
 	}

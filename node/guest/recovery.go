@@ -15,42 +15,6 @@ import (
 	"vmctl/vm/wait"
 )
 
-// A Recoverer completes or undoes a stored operation of one kind, on whichever node owns the guest.
-type Recoverer struct {
-	// IsDue reports whether the time has come. If it is nil, the guest must have a lease, and be neither starting nor exiting.
-	IsDue func(*Guest) bool
-	// Recover is repeated until it succeeds, or fails with ErrGaveUp. It does not hold the step lock.
-	Recover func(context.Context, *Guest, operation.Record) (isCompleted bool, _ error)
-	// IsRoutine is set if the operation is completed this way even without a crash. Its completion is then no event.
-	IsRoutine bool
-}
-
-// A HostRecoverer is like a Recoverer, for an operation that is stored on its host.
-type HostRecoverer struct {
-	IsDue     func(operation.Record) bool
-	Recover   func(context.Context, operation.Record) (isCompleted bool, _ error)
-	IsRoutine bool
-}
-
-// Recoverers holds the recoverers by kind. Each service adds its own.
-type Recoverers struct {
-	OfGuest map[operation.Kind]Recoverer
-	OfHost  map[operation.Kind]HostRecoverer
-
-	mistakes *[]error
-}
-
-// NewRecoverers returns an empty table. Its copies share their content.
-func NewRecoverers() Recoverers {
-	return Recoverers{OfGuest: map[operation.Kind]Recoverer{}, OfHost: map[operation.Kind]HostRecoverer{}, mistakes: new([]error)}
-}
-
-// Err returns the registrations that have failed. The agent must not start with any.
-func (r Recoverers) Err() error { return errors.Join(*r.mistakes...) }
-
-// ErrGaveUp marks the failure of a last step, such as a start, that would also have ended the command.
-var ErrGaveUp = errors.New("its last step has failed")
-
 const (
 	recoveryInterval   = 100 * time.Millisecond
 	recoveryRetryDelay = time.Second
@@ -75,12 +39,12 @@ func (a *Manager) RecoverOperations(ctx context.Context, recoverers Recoverers) 
 		for _, g := range a.List() {
 			for _, op := range g.OwnedOperations() {
 				if o, ctx := g.attend(ctx, op); o != nil {
-					workers.Go(func() { defer o.Leave(); g.recover(ctx, o, recoverers.OfGuest[op.Kind]) })
+					workers.Go(func() { defer o.Leave(); g.recover(ctx, o, recoverers.ofGuest[op.Kind]) })
 				}
 			}
 		}
 		for _, op := range a.attendHostLeftovers() {
-			workers.Go(func() { defer a.attended.Delete(op.ID); a.recoverOnHost(ctx, op, recoverers.OfHost[op.Kind]) })
+			workers.Go(func() { defer a.attended.Delete(op.ID); a.recoverOnHost(ctx, op, recoverers.ofHost[op.Kind]) })
 		}
 		select {
 		case <-ticker.C:
@@ -103,24 +67,24 @@ func (g *Guest) attend(ctx context.Context, op operation.Record) (*Operation, co
 	return o, ctx
 }
 
-func (g *Guest) recover(ctx context.Context, o *Operation, r Recoverer) {
-	if r.IsDue == nil {
-		r.IsDue = IsSettled
+func (g *Guest) recover(ctx context.Context, o *Operation, r guestRecoverer) {
+	if r.isDue == nil {
+		r.isDue = IsSettled
 	}
 	op := o.Record()
 	hasArrived := op.Kind == operation.Clone && op.Destination == g.NodeName() // its command has stayed on the source
-	g.host.guests.persevere(ctx, op, g.Name, r.IsRoutine || hasArrived, func() (outcome, error) {
+	g.host.guests.persevere(ctx, op, g.Name, r.isRoutine || hasArrived, func() (outcome, error) {
 		stored, isStored := g.OwnedOperations().Find(op.Is) // its command may have ended it a moment ago
 		switch {
 		case !isStored:
 			return vanished, nil
-		case !r.IsDue(g):
+		case !r.isDue(g):
 			return notDue, nil
 		}
 		isCompleted, err := false, error(errUnknownKind)
-		if r.Recover != nil {
+		if r.recover != nil {
 			o.setFinishing(true)
-			isCompleted, err = r.Recover(ctx, g, g.withPathNow(stored))
+			isCompleted, err = r.recover(ctx, g, g.withPathNow(stored))
 		}
 		if err != nil {
 			defer o.setFinishing(false)
@@ -149,8 +113,6 @@ func IsSettled(g *Guest) bool {
 	return now.HasLease() && now.PendingFailover() == nil && !now.MayBeStarting() && !now.HandlingExit()
 }
 
-var errUnknownKind = fmt.Errorf("%w: it needs a later version of vmctl", ErrGaveUp)
-
 // attendHostLeftovers returns the host's stored operations that nothing runs, and marks them as attended.
 func (a *Manager) attendHostLeftovers() (leftovers operation.List) {
 	if !a.hasHostLeftovers.Swap(false) {
@@ -168,18 +130,18 @@ func (a *Manager) attendHostLeftovers() (leftovers operation.List) {
 	return leftovers
 }
 
-func (a *Manager) recoverOnHost(ctx context.Context, op operation.Record, r HostRecoverer) {
+func (a *Manager) recoverOnHost(ctx context.Context, op operation.Record, r hostRecoverer) {
 	ctx = operation.WithJob(ctx, operation.Job{ID: op.ID, User: op.User})
-	a.persevere(ctx, op, func() string { return op.Name }, r.IsRoutine, func() (outcome, error) {
+	a.persevere(ctx, op, func() string { return op.Name }, r.isRoutine, func() (outcome, error) {
 		switch list, err := a.HostOperations(); {
 		case err != nil || !list.Has(op.Is):
 			return vanished, err
-		case r.IsDue != nil && !r.IsDue(op):
+		case r.isDue != nil && !r.isDue(op):
 			return notDue, nil
 		}
 		isCompleted, err := false, error(errUnknownKind)
-		if r.Recover != nil {
-			isCompleted, err = r.Recover(ctx, op)
+		if r.recover != nil {
+			isCompleted, err = r.recover(ctx, op)
 		}
 		if ctx.Err() == nil && (err == nil || errors.Is(err, ErrGaveUp)) {
 			err = cmp.Or(a.dropHostOperation(op.ID), err)
@@ -308,7 +270,7 @@ func (g *Guest) cleanUpAsFormerOwner(ctx context.Context) {
 		}
 		op = g.withPathNow(op)
 		if op.DeletesFile = op.DeletesFile && !g.isSharedFile(op.File); !HasDisk(g.Spec(), op.Disk) { // only the owner's spec is certainly current
-			if err := g.DisposeOfDisk(ctx, op); err != nil {
+			if err := g.DisposeOfDisk(ctx, operation.As[operation.DiskFileParams](op)); err != nil {
 				g.Log.Error("cannot finish the removal of a disk", "error", err)
 			}
 		}

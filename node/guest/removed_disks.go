@@ -29,27 +29,27 @@ func HasDisk(spec specs.Spec, name string) bool {
 }
 
 // DisposeOfDisk deletes or keeps the file of a disk that an interrupted operation has removed, or has failed to add.
-func (g *Guest) DisposeOfDisk(ctx context.Context, op operation.Record) error {
+func (g *Guest) DisposeOfDisk(ctx context.Context, op operation.Stored[operation.DiskFileParams]) error {
 	files, err := g.filesOfRemovedDisks()
 	if err != nil {
 		return err
 	}
-	file := vm.DiskFile{Path: op.File}
+	file := vm.DiskFile{Path: op.Params.File}
 	if op.Node != g.host.Name {
 		// The former owner may have added the disk after all, and written to a shared file. A replica gets no write before the spec.
-		local, isShared := g.State().LocalState(), g.isSharedFile(op.File)
-		if _, isUserFile := local.UserSuppliedDiskFile(op.Disk); op.Kind == operation.AddDisk {
-			op.DeletesFile = local.Replica && !isShared && !isUserFile
+		local, isShared := g.State().LocalState(), g.isSharedFile(op.Params.File)
+		if _, isUserFile := local.UserSuppliedDiskFile(op.Params.Disk); op.Kind == operation.AddDisk {
+			op.Params.DeletesFile = local.Replica && !isShared && !isUserFile
 		}
 		if !isShared {
-			file = files[op.Disk]
+			file = files[op.Params.Disk]
 		}
 	}
-	if op.DeletesFile && file.Path != "" && !slices.Contains(g.host.guests.UsedDiskPaths(""), file.Path) {
+	if op.Params.DeletesFile && file.Path != "" && !slices.Contains(g.host.guests.UsedDiskPaths(""), file.Path) {
 		if err := g.DeleteDiskFile(file.Path); err != nil {
 			return err
 		}
-		if err := g.ForgetDiskFile(op.Disk, file); err != nil {
+		if err := g.ForgetDiskFile(op.Params.Disk, file); err != nil {
 			return err
 		}
 	}

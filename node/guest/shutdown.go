@@ -111,7 +111,7 @@ func (g *Guest) CompleteReplica(ctx context.Context) error {
 }
 
 // HasBootedSince reports whether this agent has booted the guest after the operation began.
-func (g *Guest) HasBootedSince(op operation.Record) bool {
+func (g *Guest) HasBootedSince(op operation.Header) bool {
 	bootedAt := g.bootedAt.Load()
 	return bootedAt != nil && bootedAt.After(op.Started)
 }

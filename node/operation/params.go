@@ -68,6 +68,11 @@ type Header struct {
 	Committed bool
 }
 
+// Header returns the record without its parameters.
+func (r Record) Header() Header {
+	return Header{ID: r.ID, Kind: r.Kind, Node: r.Node, Started: r.Started, Committed: r.Committed}
+}
+
 // Is reports whether a record describes this operation.
 func (h Header) Is(r Record) bool { return h.ID == r.ID && h.Kind == r.Kind }
 
@@ -80,8 +85,7 @@ type Stored[P any] struct {
 // As reads a record whose kind takes P.
 func As[P StoredParams[P]](r Record) Stored[P] {
 	var params P
-	header := Header{ID: r.ID, Kind: r.Kind, Node: r.Node, Started: r.Started, Committed: r.Committed}
-	return Stored[P]{Header: header, Params: params.readFrom(r)}
+	return Stored[P]{Header: r.Header(), Params: params.readFrom(r)}
 }
 
 // NoParams are the parameters of a kind that needs none.

@@ -58,7 +58,7 @@ const (
 	Resync          Kind = "resync"            // of a stopped guest's replica
 )
 
-// Record is one operation. The operations that one job begins share its ID.
+// Record is one operation, as it is stored and sent to other nodes. The operations that one job begins share its ID.
 type Record struct {
 	ID      string    `msgpack:"id"`
 	Kind    Kind      `msgpack:"kind"`
@@ -70,7 +70,7 @@ type Record struct {
 	// Supersedes is a kind of operation that this write ends.
 	Supersedes Kind `msgpack:"supersedes,omitempty"`
 
-	// Each kind uses some of these parameters.
+	// The parameters of all kinds. The types in params.go say which of them a kind has.
 	Guest       string `msgpack:"guest,omitempty"`       // the UUID of a new guest, once its files are complete
 	Name        string `msgpack:"name,omitempty"`        // of a new or renamed guest
 	FormerName  string `msgpack:"former_name,omitempty"` // of a renamed guest, or of a removed one that is restored

@@ -29,13 +29,15 @@ func (r Guest) StoredOperations() operation.List {
 	return list
 }
 
-// PendingProtection returns the operation that would give an instantly restored guest the protection of its backup.
-func (r Guest) PendingProtection() (_ operation.Record, isPending bool) {
+// PendingProtection returns the protection of its backup that an instantly restored guest has yet to get.
+func (r Guest) PendingProtection() (_ operation.ProtectParams, isPending bool) {
 	if r.OwnProtection().Level != specs.ProtectNone {
-		return operation.Record{}, false
+		return operation.ProtectParams{}, false
 	}
 	if from := r.InstantRestore; from != nil && from.Protection.Level != specs.ProtectNone && from.Protection.Level != "" {
-		return operation.Record{Kind: operation.Protect, Protection: &from.Protection, OnCrash: from.OnCrash, Failback: from.Failback}, true
+		return operation.ProtectParams{Protection: &from.Protection, OnCrash: from.OnCrash, Failback: from.Failback}, true
 	}
-	return r.Operations.Find(operation.OfKind(operation.Protect))
+
+	op, isPending := r.Operations.Find(operation.OfKind(operation.Protect))
+	return operation.As[operation.ProtectParams](op).Params, isPending
 }

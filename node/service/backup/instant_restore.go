@@ -58,10 +58,10 @@ func (ir *InstantRestorer) restoreInstant(ctx context.Context, found storedBacku
 	progress(work)
 	original := found.Record
 	found.Snapshot = snapshots.Resized(found.Snapshot, o.GuestSize)
-	ctx, op := ir.Guests.BeginOnHost(ctx, operation.Create, name)
+	ctx, op := ir.Guests.BeginCreation(ctx, operation.Create, name)
 	defer op.End()
-	if op.InstantRestore, op.Record.Starts = snapshots.StreamFrom(found.Snapshot, found.target.Name), true; found.Memory && !o.NoMemory {
-		op.Record.Resume = snapshots.SavedMemoryOf(found.Snapshot, found.target.Name)
+	if op.InstantRestore, op.Params.Starts = snapshots.StreamFrom(found.Snapshot, found.target.Name), true; found.Memory && !o.NoMemory {
+		op.Params.Resume = snapshots.SavedMemoryOf(found.Snapshot, found.target.Name)
 	}
 	v, err := ir.cloner.CreateForInstantRestore(ctx, found.Snapshot, found.store, name, o.As == "", o.Force)
 	if err != nil {
@@ -80,8 +80,8 @@ func (ir *InstantRestorer) restoreInstant(ctx context.Context, found storedBacku
 	text := fmt.Sprintf("%s was created from its backup of %s in target %s, and streams its disks from there while it runs",
 		name, found.Time.Local().Format(time.DateTime), found.target.Name)
 	ir.Journal.Record(events.Info, "guest-filling", name, text)
-	if op.Record.Resume != nil {
-		work.Resumed, err = ir.cloner.ResumeFromMemory(ctx, v.UUID, *op.Record.Resume)
+	if op.Params.Resume != nil {
+		work.Resumed, err = ir.cloner.ResumeFromMemory(ctx, v.UUID, *op.Params.Resume)
 	} else {
 		_, err = ir.power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: o.Force})
 	}
@@ -95,7 +95,7 @@ func (ir *InstantRestorer) restoreInstant(ctx context.Context, found storedBacku
 // AddRecoverer has instant restores completed by their guests' owner. That needs no lease, because a QEMU that waits for a
 // block does not respond. While no agent runs, a read of a block that is not streamed yet waits.
 func (ir *InstantRestorer) AddRecoverer(r guest.Recoverers) {
-	complete := func(ctx context.Context, g *guest.Guest, _ operation.Record) (isCompleted bool, _ error) {
+	complete := func(ctx context.Context, g *guest.Guest, _ operation.Stored[operation.NoParams]) (isCompleted bool, _ error) {
 		var job sync.WaitGroup
 		defer waitForShutdown(&job)
 		result := make(chan error, 1)
@@ -107,7 +107,8 @@ func (ir *InstantRestorer) AddRecoverer(r guest.Recoverers) {
 			return false, context.Cause(ctx)
 		}
 	}
-	r.OfGuest[operation.InstantRestore] = guest.Recoverer{IsDue: func(*guest.Guest) bool { return true }, Recover: complete, IsRoutine: true}
+	always := func(*guest.Guest) bool { return true }
+	guest.Register(r, operation.InstantRestore, guest.Recoverer[operation.NoParams]{IsDue: always, Recover: complete, IsRoutine: true})
 }
 
 // errNotOwner means that the guest was deleted or is now owned by another node.

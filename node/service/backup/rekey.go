@@ -50,10 +50,9 @@ func (ts *Targets) Rekey(ctx context.Context, targetName string, o api.RekeyOpti
 		return result, err
 	}
 
-	ctx, op := ts.Guests.BeginOnHost(context.WithoutCancel(ctx), operation.Rekey, "")
+	ctx, op := ts.Guests.BeginOnHost(context.WithoutCancel(ctx), operation.Rekey)
 	defer op.End()
-	op.Record.Source, op.Record.Repository, op.Record.KeyDigest = p.Name, r.ID(), keyDigest(key)
-	if err := op.Store(); err != nil {
+	if err := op.Store(operation.RekeyParams{Target: p.Name, Repository: r.ID(), KeyDigest: keyDigest(key)}); err != nil {
 		return result, err
 	}
 	if err := ts.changeKey(ctx, p.Name, r, key, func() error { return ts.catalog.putKeyFirst(p, key) }); err != nil {
@@ -126,17 +125,17 @@ func (ts *Targets) changeKey(ctx context.Context, targetName string, r *reposito
 
 // AddRekeyRecoverer has an interrupted change of key completed if the target's record has the new key.
 func (ts *Targets) AddRekeyRecoverer(r guest.Recoverers) {
-	r.OfHost[operation.Rekey] = guest.HostRecoverer{Recover: ts.recoverRekey}
+	guest.RegisterOnHost(r, operation.Rekey, guest.HostRecoverer[operation.RekeyParams]{Recover: ts.recoverRekey})
 }
 
-func (ts *Targets) recoverRekey(ctx context.Context, op operation.Record) (isCompleted bool, _ error) {
-	p, err := ts.catalog.committedTarget(op.Source)
-	if err != nil || p == nil || keyDigest(p.Key) != op.KeyDigest { // not committed, or superseded
+func (ts *Targets) recoverRekey(ctx context.Context, op operation.Stored[operation.RekeyParams]) (isCompleted bool, _ error) {
+	p, err := ts.catalog.committedTarget(op.Params.Target)
+	if err != nil || p == nil || keyDigest(p.Key) != op.Params.KeyDigest { // not committed, or superseded
 		return false, err
 	}
 	r, keyInUse, err := ts.repos.openAfresh(ctx, *p)
 	switch {
-	case errors.Is(err, repository.ErrWrongKey) || err == nil && r.ID() != op.Repository:
+	case errors.Is(err, repository.ErrWrongKey) || err == nil && r.ID() != op.Params.Repository:
 		return false, fmt.Errorf("%w: the target has another disk or key now; keep both keys, and run `vmctl backup target rekey %s` again",
 			guest.ErrGaveUp, p.Name)
 	case err != nil:

@@ -104,7 +104,7 @@ func TestRekeyRecovery(t *testing.T) {
 	b.Must(err)
 	expect := func(when string, wantCompleted bool, wantErr error) {
 		t.Helper()
-		op := operation.Record{Source: "nas", Repository: r.ID(), KeyDigest: keyDigest(newKey)}
+		op := operation.As[operation.RekeyParams](operation.Record{Source: "nas", Repository: r.ID(), KeyDigest: keyDigest(newKey)})
 		if completed, err := b.recoverRekey(t.Context(), op); completed != wantCompleted || !errors.Is(err, wantErr) {
 			t.Fatalf("%s: got %t, %v", when, completed, err)
 		}

@@ -58,12 +58,13 @@ func (rs *Restorer) RestoreBackup(ctx context.Context, guestName string, o api.B
 		if err := rs.cloner.CheckHostLabels(cmp.Or(o.As, found.Spec.Name), found.Spec, o.Force); err != nil {
 			return work, err
 		}
-		var op *guest.HostOperation
-		ctx, op = rs.Guests.BeginOnHost(ctx, operation.Create, cmp.Or(o.As, found.Spec.Name))
+		var op *guest.Creation
+		ctx, op = rs.Guests.BeginCreation(ctx, operation.Create, cmp.Or(o.As, found.Spec.Name))
 		defer op.End()
-		op.Record.Starts, op.Record.Force, op.Record.Source, op.Record.Backup = o.Start, o.Force, found.target.Name, found.ID
+		op.Params.Starts, op.Params.Force = o.Start, o.Force
+		op.Params.Target, op.Params.Backup = found.target.Name, found.ID
 		if o.As == "" {
-			op.Record.FormerName = found.Spec.Name
+			op.Params.FormerName = found.Spec.Name
 		}
 	}
 	if creates && o.As == "" {
@@ -91,28 +92,37 @@ func (rs *Restorer) RestoreBackup(ctx context.Context, guestName string, o api.B
 	return work, err
 }
 
-// AddRecoverer extends the completion of a creation, which r must have already: a guest from a backup gets its schedule too.
+// AddRecoverer says how an interrupted creation is completed. That is done here, because the guest may come from a backup.
 func (rs *Restorer) AddRecoverer(r guest.Recoverers) {
-	creation := r.OfGuest[operation.Create]
-	r.OfGuest[operation.Create] = guest.Recoverer{Recover: func(ctx context.Context, g *guest.Guest, op operation.Record) (bool, error) {
-		isCompleted, err := creation.Recover(ctx, g, op)
-		if op.Backup == "" {
-			return isCompleted, err
-		}
-		list, _, failure := rs.targets.listTargets(ctx, op.Source)
-		if i := slices.IndexFunc(list, func(b storedBackup) bool { return b.ID == op.Backup }); i >= 0 {
-			_, failure = rs.targets.reschedule(ctx, list[i], g.ID, g.Name(), op.FormerName == "")
-			if op.FormerName != "" {
-				rs.targets.markRestored(ctx, list[i], g.ID)
-			}
-		} else if failure == nil {
-			failure = fmt.Errorf("target %s does not list its backup", op.Source)
-		}
-		if failure != nil {
-			err = errors.Join(err, fmt.Errorf("%w: it may have no backup schedule: %w", guest.ErrGaveUp, failure))
-		}
+	guest.Register(r, operation.Create, guest.Recoverer[operation.CreationParams]{Recover: rs.recoverCreation})
+}
+
+func (rs *Restorer) recoverCreation(ctx context.Context, g *guest.Guest, op operation.Stored[operation.CreationParams]) (isCompleted bool, _ error) {
+	isCompleted, err := rs.cloner.CompleteCreation(ctx, g, op)
+	if op.Params.Backup == "" {
 		return isCompleted, err
-	}}
+	}
+
+	failure := rs.recoverSchedule(ctx, g, op.Params)
+	if failure != nil {
+		err = errors.Join(err, fmt.Errorf("%w: it may have no backup schedule: %w", guest.ErrGaveUp, failure))
+	}
+	return isCompleted, err
+}
+
+// recoverSchedule gives a new guest the schedule of the backup that it was created from.
+func (rs *Restorer) recoverSchedule(ctx context.Context, g *guest.Guest, creation operation.CreationParams) error {
+	list, _, err := rs.targets.listTargets(ctx, creation.Target)
+	i := slices.IndexFunc(list, func(b storedBackup) bool { return b.ID == creation.Backup })
+	if i < 0 {
+		return cmp.Or(err, fmt.Errorf("target %s does not list its backup", creation.Target))
+	}
+
+	_, err = rs.targets.reschedule(ctx, list[i], g.ID, g.Name(), creation.FormerName == "")
+	if creation.FormerName != "" {
+		rs.targets.markRestored(ctx, list[i], g.ID)
+	}
+	return err
 }
 
 func (rs *Restorer) restore(ctx context.Context, found storedBackup, o api.BackupRestoreOptions,

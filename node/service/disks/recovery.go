@@ -9,18 +9,17 @@ import (
 
 // AddRecoverers says how the interrupted commands of this package are completed or undone.
 func AddRecoverers(r guest.Recoverers, editor *Editor) {
-	r.OfGuest[operation.AddDisk] = guest.Recoverer{Recover: recoverAdditionOrRemoval}
-	r.OfGuest[operation.RemoveDisk] = guest.Recoverer{Recover: recoverAdditionOrRemoval}
-	r.OfGuest[operation.GrowDisk] = guest.Recoverer{Recover: editor.recoverGrowth}
-	r.OfGuest[operation.MoveDisk] = guest.Recoverer{Recover: recoverMove}
+	disposal := guest.Recoverer[operation.DiskFileParams]{Recover: recoverAdditionOrRemoval, InOneStep: true}
+	guest.Register(r, operation.AddDisk, disposal)
+	guest.Register(r, operation.RemoveDisk, disposal)
+	guest.Register(r, operation.GrowDisk, guest.Recoverer[operation.GrowDiskParams]{Recover: editor.recoverGrowth, InOneStep: true})
+	guest.Register(r, operation.MoveDisk, guest.Recoverer[operation.MoveDiskParams]{Recover: recoverMove})
 }
 
 // recoverAdditionOrRemoval disposes of the disk's file unless the spec, whose write is the commit point, has the disk. The
 // guest's goroutine plugs a disk in that only the spec has.
-func recoverAdditionOrRemoval(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
-	g.LockStep()
-	defer g.UnlockStep()
-	if guest.HasDisk(g.Spec(), op.Disk) {
+func recoverAdditionOrRemoval(ctx context.Context, g *guest.Guest, op operation.Stored[operation.DiskFileParams]) (isCompleted bool, _ error) {
+	if guest.HasDisk(g.Spec(), op.Params.Disk) {
 		return op.Kind == operation.AddDisk, nil
 	}
 	if err := g.DisposeOfDisk(ctx, op); err != nil {
@@ -34,29 +33,27 @@ func recoverAdditionOrRemoval(ctx context.Context, g *guest.Guest, op operation.
 
 // recoverGrowth completes a growth that the disk's file or the spec shows. A disk cannot shrink, so the first of the two
 // writes is the commit point.
-func (e *Editor) recoverGrowth(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
-	g.LockStep()
-	defer g.UnlockStep()
-	i := diskIndex(g.Spec(), op.Disk)
+func (e *Editor) recoverGrowth(ctx context.Context, g *guest.Guest, op operation.Stored[operation.GrowDiskParams]) (isCompleted bool, _ error) {
+	i := diskIndex(g.Spec(), op.Params.Disk)
 	if i < 0 {
 		return false, nil
 	}
 	sizes, err := g.Primary.DiskSizes(ctx)
 	switch {
-	case err != nil || max(sizes[i].Size, int64(g.Spec().Disks[i].Size)) < op.Size:
+	case err != nil || max(sizes[i].Size, int64(g.Spec().Disks[i].Size)) < op.Params.Size:
 		return false, err
-	case sizes[i].Size < op.Size || g.IsRunning(): // a start and an adoption give the file and the spec the larger size
-		return true, g.Primary.RecordDiskSize(i, max(sizes[i].Size, op.Size))
+	case sizes[i].Size < op.Params.Size || g.IsRunning(): // a start and an adoption give the file and the spec the larger size
+		return true, g.Primary.RecordDiskSize(i, max(sizes[i].Size, op.Params.Size))
 	}
 	return true, e.announceGrowth(ctx, g, i, sizes)
 }
 
 // recoverMove deletes the file that a move has left unused. The commit point is the write that names the new file. A running
 // guest's replication does the same, once QEMU has closed the file.
-func recoverMove(_ context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+func recoverMove(_ context.Context, g *guest.Guest, op operation.Stored[operation.MoveDiskParams]) (isCompleted bool, _ error) {
 	if !g.IsRunning() {
 		g.Primary.Relocator.RemoveLeftoverFiles()
 	}
-	i := diskIndex(g.Spec(), op.Disk)
-	return i >= 0 && g.DiskFile(g.Spec().Disks[i]).Path == op.File, nil
+	i := diskIndex(g.Spec(), op.Params.Disk)
+	return i >= 0 && g.DiskFile(g.Spec().Disks[i]).Path == op.Params.File, nil
 }

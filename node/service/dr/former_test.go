@@ -60,9 +60,9 @@ func TestRemovalOfAFormerGuestLeavesEdits(t *testing.T) {
 				s.Must(os.WriteFile(aside, nil, 0o600))
 			}
 			if c.isRecovered {
-				recoverers := guest.Recoverers{OfGuest: map[operation.Kind]guest.Recoverer{}}
+				recoverers := guest.NewRecoverers()
 				guests.AddRecoverers(recoverers, s.Editor, s.Remover)
-				_, err := recoverers.OfGuest[operation.Remove].Recover(t.Context(), g, operation.Record{Force: c.isForced})
+				_, err := recoverers.Recover(t.Context(), g, operation.Record{Kind: operation.Remove, Force: c.isForced})
 				s.Must(err)
 			} else {
 				s.Must(s.Remover.Remove(t.Context(), s.id, c.isForced))

@@ -242,16 +242,19 @@ func (w *worker) handOver(ctx context.Context, request offsite.MoveRequest, repo
 	if !isStored || w.Guests.IsAgentStopping() {
 		return warnings, cmp.Or(err, error(api.Errorf(api.Conflict, "this node has lost the guest, whose new owner ends the move")))
 	}
-	failure := w.finishOwnMove(operation.WithJob(w.lifetime, operation.JobOf(ctx)), g, stored)
+	failure := w.finishOwnMove(operation.WithJob(w.lifetime, operation.JobOf(ctx)), g, operation.As[operation.MoveSiteParams](stored))
 	if failure == nil || errors.Is(failure, guest.ErrGaveUp) {
 		op.End()
 	}
 	return warnings, cmp.Or(err, failure)
 }
 
+// storedMove is a move to another site.
+type storedMove = operation.Stored[operation.MoveSiteParams]
+
 // finishOwnMove is finishMove for the agent that began the move, and has told the other site all along that the guest runs.
-func (w *worker) finishOwnMove(ctx context.Context, g *guest.Guest, op operation.Record) error {
-	if !op.Committed && op.Starts {
+func (w *worker) finishOwnMove(ctx context.Context, g *guest.Guest, op storedMove) error {
+	if !op.Committed && op.Params.Starts {
 		w.clearances.permit(w.id)
 	}
 	_, err := w.finishMove(ctx, g, op)
@@ -330,29 +333,28 @@ func (w *worker) sendPatiently(ctx context.Context, request offsite.MoveRequest,
 
 // AddRecoverers has interrupted moves and tests ended.
 func (s *Service) AddRecoverers(r guest.Recoverers) {
-	r.OfGuest[operation.MoveSite] = guest.Recoverer{Recover: s.finishMove}
-	r.OfHost[operation.RecoveryTest] = guest.HostRecoverer{Recover: func(ctx context.Context, op operation.Record) (bool, error) {
-		return false, s.removeTestGuests(ctx, op)
-	}}
+	guest.Register(r, operation.MoveSite, guest.Recoverer[operation.MoveSiteParams]{Recover: s.finishMove})
+	guest.RegisterOnHost(r, operation.RecoveryTest, guest.HostRecoverer[operation.RecoveryTestParams]{Recover: s.undoTest})
 }
 
 // finishMove tells the other site of a committed move, and starts the guest again after any other.
-func (s *Service) finishMove(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+func (s *Service) finishMove(ctx context.Context, g *guest.Guest, op storedMove) (isCompleted bool, _ error) {
 	if !op.Committed {
 		return false, s.undoMove(ctx, g, op)
 	}
 	// A partner that did not know the commit point would undo the move after a failover, and its writes would be lost later.
-	if err := g.MakeFinal(ctx, op); err != nil {
+	if err := g.MakeFinal(ctx, op.Header); err != nil {
 		return false, err
 	}
-	kept := s.workerOf(g.ID).fingerprint(ctx, s.Node, op.Point)
+	kept := s.workerOf(g.ID).fingerprint(ctx, s.Node, op.Params.Point)
 	s.claimMu.Lock()
 	st, err := s.standingOf(g.ID)
-	if err == nil && st.claim.Tenure.Generation < op.Generation {
-		tenure := offsite.Tenure{Generation: op.Generation, Holder: op.Holder, HandoverPoint: op.Point, Starts: op.Starts, Name: op.Name}
+	if err == nil && st.claim.Tenure.Generation < op.Params.Generation {
+		move := op.Params
+		tenure := offsite.Tenure{Generation: move.Generation, Holder: move.Holder, HandoverPoint: move.Point, Starts: move.Starts, Name: move.Name}
 		st.claim.Kept = kept
 		if err = s.storeClaim(g.ID, st.claim.Next(tenure, false)); err == nil {
-			s.Journal.Record(events.Info, "dr-moved", g.Name(), fmt.Sprintf("%s was handed over to site %s", g.Name(), op.Source))
+			s.Journal.Record(events.Info, "dr-moved", g.Name(), fmt.Sprintf("%s was handed over to site %s", g.Name(), move.Site))
 		}
 	}
 	s.claimMu.Unlock()
@@ -360,12 +362,12 @@ func (s *Service) finishMove(ctx context.Context, g *guest.Guest, op operation.R
 	return true, err
 }
 
-func (s *Service) undoMove(ctx context.Context, g *guest.Guest, op operation.Record) (err error) {
-	if !op.Starts || g.ShouldRun() || s.CheckHeld(g.ID) != nil {
+func (s *Service) undoMove(ctx context.Context, g *guest.Guest, op storedMove) (err error) {
+	if !op.Params.Starts || g.ShouldRun() || s.CheckHeld(g.ID) != nil {
 		return nil
 	}
 	if g.IsRunning() { // it has been asked to shut down, and may do so at any moment
-		if _, err = s.Power.Act(ctx, g.ID, api.Stop, api.LifecycleOptions{Bound: op.StopTimeout}); err != nil && g.IsRunning() {
+		if _, err = s.Power.Act(ctx, g.ID, api.Stop, api.LifecycleOptions{Bound: op.Params.StopTimeout}); err != nil && g.IsRunning() {
 			return err
 		}
 	}

@@ -40,11 +40,12 @@ func (s *Service) Test(ctx context.Context, guestName, site string, o api.DRTest
 	creating := func() context.Context {
 		return operation.WithJob(ctx, operation.Job{ID: operation.NewJobID(), User: operation.JobOf(ctx).User})
 	}
-	_, op := s.Guests.BeginOnHost(ctx, operation.RecoveryTest, "")
+	_, op := s.Guests.BeginOnHost(ctx, operation.RecoveryTest)
 	defer op.End()
+	var test operation.RecoveryTestParams
 	var copies []snapshot.Snapshot
 	var arrivals []snapshots.Arrival
-	networks := closedNetworks{prefix: "t" + op.Record.ID[:6] + "-"}
+	networks := closedNetworks{prefix: "t" + op.Header().ID[:6] + "-"}
 	for _, c := range list {
 		snap := s.arrivalOf(c, chosen).Snapshot
 		snap.VM, snap.Spec = uuid.NewString(), networks.isolate(snap.Spec, c.claim.Site)
@@ -53,17 +54,18 @@ func (s *Service) Test(ctx context.Context, guestName, site string, o api.DRTest
 			return work, api.Errorf(api.Conflict, "test %s: guest %s exists", c.name(), snap.Spec.Name).WithHint("Remove it with `vmctl vm rm %s --force`.", snap.Spec.Name)
 		}
 		arrivals = append(arrivals, snapshots.Arrival{Snapshot: snap, Store: c.store, Starts: true, IsInstant: true, IsClone: true})
-		copies, op.Record.Guests = append(copies, snap), append(op.Record.Guests, snap.VM)
+		copies = append(copies, snap)
+		test.Guests = append(test.Guests, snap.VM)
 	}
 	if err := s.fit.Check(ctx, "start", o.Force, arrivals...); err != nil {
 		return work, err
 	}
-	if err := op.Store(); err != nil {
+	if err := op.Store(test); err != nil {
 		return work, err
 	}
 	defer func() {
 		if err != nil || !o.Keep {
-			err = cmp.Or(err, s.removeTestGuests(s.lifetime, op.Record))
+			err = cmp.Or(err, s.removeTestGuests(s.lifetime, test))
 		}
 	}()
 	for i, c := range list {
@@ -151,8 +153,12 @@ func (s *Service) awaitBoot(ctx context.Context, id string, o api.DRTestOptions,
 	return "", nil
 }
 
-func (s *Service) removeTestGuests(ctx context.Context, op operation.Record) (err error) {
-	for _, id := range op.Guests {
+func (s *Service) undoTest(ctx context.Context, op operation.Stored[operation.RecoveryTestParams]) (isCompleted bool, _ error) {
+	return false, s.removeTestGuests(ctx, op.Params)
+}
+
+func (s *Service) removeTestGuests(ctx context.Context, test operation.RecoveryTestParams) (err error) {
+	for _, id := range test.Guests {
 		if s.Guests.Get(id) != nil {
 			err = errors.Join(err, s.Agent.Remove(ctx, id, true))
 		}

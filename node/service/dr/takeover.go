@@ -204,10 +204,10 @@ func (st standing) checkUUIDIsOurs() error {
 
 // restoreInstantly creates a guest with the snapshot's name and UUID, which streams its disks from the point while it runs.
 func (s *Service) restoreInstantly(ctx context.Context, store *snapshot.Store, snap snapshot.Snapshot, site string, starts bool) ([]string, error) {
-	ctx, op := s.Guests.BeginOnHost(ctx, operation.Create, snap.Spec.Name)
+	ctx, op := s.Guests.BeginCreation(ctx, operation.Create, snap.Spec.Name)
 	defer op.End()
 	op.InstantRestore, op.RequiredUUID = snapshots.StreamFrom(snap, storeName(site)), snap.VM
-	op.Record.Starts, op.Record.Force = starts, true // the checks came before the commit point
+	op.Params.Starts, op.Params.Force = starts, true // the checks came before the commit point
 	v, err := s.Cloner.CreateForInstantRestore(ctx, snap, store, snap.Spec.Name, true, true)
 	if err == nil && starts {
 		if _, err = s.Power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: true}); err != nil {

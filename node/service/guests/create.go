@@ -100,7 +100,7 @@ func (c *Creator) complete(requested specs.Spec, host vm.Host, fresh bool) (spec
 // creation is a guest on its way through the steps of create.
 type creation struct {
 	createOptions
-	op            *guest.HostOperation
+	op            *guest.Creation
 	spec          specs.Spec
 	requestedNICs []specs.NIC // as the user gave them, without defaults
 	hasNewUUID    bool        // the requested UUID could not be used yet
@@ -115,7 +115,7 @@ type creation struct {
 // create creates a guest in five steps: claim, prepare, admit, provision and register. If writeDisks is not nil, it is called
 // to write the disks before the guest is registered.
 func (c *Creator) create(ctx context.Context, spec specs.Spec, opts createOptions, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
-	ctx, op := c.Guests.BeginOnHost(ctx, operation.Create, spec.Name)
+	ctx, op := c.Guests.BeginCreation(ctx, operation.Create, spec.Name)
 	defer op.End()
 	n := &creation{createOptions: opts, op: op, spec: spec, requestedNICs: spec.NICs}
 	host, unclaim, err := c.claim(ctx, n)
@@ -152,7 +152,7 @@ func (n *creation) thenStore(writeDisks func(context.Context, vm.Layout) error) 
 				return err
 			}
 		}
-		n.op.Record.Guest = n.spec.UUID
+		n.op.Params.Guest = n.spec.UUID
 		return n.op.Store()
 	}
 }
@@ -364,7 +364,7 @@ func (c *Creator) resolveNameConflict(ctx context.Context, g *guest.Guest) error
 
 // store stores a new guest and makes this node its owner. On failure it removes the guest
 // completely.
-func (c *Creator) store(ctx context.Context, g *guest.Guest, op *guest.HostOperation) error {
+func (c *Creator) store(ctx context.Context, g *guest.Guest, op *guest.Creation) error {
 	record := g.State().Record()
 	var former *records.Guest // a removed guest with the same UUID
 	err := c.db.Update(func(tx *store.Tx) error {

@@ -17,9 +17,9 @@ type Launcher struct {
 
 // CreateAndStart implements api.GuestLauncher. A guest that fails to start remains created.
 func (l Launcher) CreateAndStart(ctx context.Context, spec specs.Spec, skipAdmission bool) (api.VM, error) {
-	ctx, op := l.Creator.Guests.BeginOnHost(ctx, operation.Create, spec.Name)
+	ctx, op := l.Creator.Guests.BeginCreation(ctx, operation.Create, spec.Name)
 	defer op.End()
-	op.Record.Starts, op.Record.Force = true, skipAdmission
+	op.Params.Starts, op.Params.Force = true, skipAdmission
 	created, err := l.Creator.Create(ctx, spec, skipAdmission)
 	if err != nil {
 		return created, err

@@ -27,8 +27,8 @@ func (e *Editor) EndInstantRestore(ctx context.Context, g *guest.Guest) error {
 	if refusal == nil || !isPending {
 		return g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = nil })
 	}
-	_, pending = operation.Begin(ctx, pending, e.Node, time.Now())
-	if err := g.UpdateRecord(func(r *records.Guest) { r.InstantRestore, r.Operations = nil, r.Operations.With(pending) }); err != nil {
+	_, protect := operation.Begin(ctx, operation.Record{Kind: operation.Protect}.With(pending), e.Node, time.Now())
+	if err := g.UpdateRecord(func(r *records.Guest) { r.InstantRestore, r.Operations = nil, r.Operations.With(protect) }); err != nil {
 		return err
 	}
 	text := fmt.Sprintf("the disks of %s are restored, but its protection %s has to wait: %s", g.Name(), pending.Protection.Level, events.JoinLines(refusal.Error()))
@@ -43,7 +43,7 @@ const (
 	slowProtectInterval  = 30 * time.Second
 )
 
-func (e *Editor) recoverProtection(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+func (e *Editor) recoverProtection(ctx context.Context, g *guest.Guest, op operation.Stored[operation.ProtectParams]) (isCompleted bool, _ error) {
 	hasEnded := func(s *state.State) bool { return s.Removed() || !s.IsOwner() || !s.Record().Operations.Has(op.Is) }
 	for attempt, interval := 0, quickProtectInterval; ctx.Err() == nil; attempt++ {
 		if attempt == quickProtectAttempts {
@@ -100,7 +100,7 @@ func previewPendingProtection(record records.Guest, patch []byte, spec specs.Spe
 	return spec
 }
 
-func withProtectionOf(pending operation.Record, spec specs.Spec) specs.Spec {
+func withProtectionOf(pending operation.ProtectParams, spec specs.Spec) specs.Spec {
 	spec.Protection, spec.Restart.OnCrash = *pending.Protection, cmp.Or(pending.OnCrash, spec.Restart.OnCrash)
 	spec.Recovery.Failback = cmp.Or(pending.Failback, spec.Recovery.Failback)
 	return spec

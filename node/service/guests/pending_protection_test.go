@@ -62,7 +62,7 @@ func TestPendingProtection(t *testing.T) {
 					r.InstantRestore = &records.InstantRestore{Complete: true, Protection: specs.Protection{Level: specs.ProtectRestart, ReplicaOn: "elsewhere"}}
 				}))
 				n.Must(n.Editor.EndInstantRestore(t.Context(), g))
-				recoverers := guest.Recoverers{OfGuest: map[operation.Kind]guest.Recoverer{}}
+				recoverers := guest.NewRecoverers()
 				guests.AddRecoverers(recoverers, n.Editor, n.Remover)
 				defer task.Start(t.Context(), func(ctx context.Context) { n.Guests.RecoverOperations(ctx, recoverers) })()
 

@@ -169,15 +169,15 @@ func (p *Power) cancelReboot(ctx context.Context, g *guest.Guest) {
 
 // AddRecoverer says how an interrupted reboot is completed.
 func (p PendingChanges) AddRecoverer(r guest.Recoverers) {
-	r.OfGuest[operation.Reboot] = guest.Recoverer{Recover: p.recoverReboot}
+	guest.Register(r, operation.Reboot, guest.Recoverer[operation.RebootParams]{Recover: p.recoverReboot})
 }
 
-func (p PendingChanges) recoverReboot(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
-	if g.HasBootedSince(op) {
+func (p PendingChanges) recoverReboot(ctx context.Context, g *guest.Guest, op operation.Stored[operation.RebootParams]) (isCompleted bool, _ error) {
+	if g.HasBootedSince(op.Header) {
 		return true, nil
 	}
 
-	_, err := p.completeReboot(ctx, g, op.StopTimeout)
+	_, err := p.completeReboot(ctx, g, op.Params.StopTimeout)
 	if err != nil && ctx.Err() == nil && g.ShouldRun() { // the planner retries the start
 		return true, fmt.Errorf("%w: %w", guest.ErrGaveUp, err)
 	}

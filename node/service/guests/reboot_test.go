@@ -7,7 +7,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/guest"
-	"vmctl/node/operation"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/guests"
 	"vmctl/node/task"
@@ -23,7 +22,7 @@ func withSlowGuest(t *testing.T, test func(*testing.T, *agenttest.Agent, guests.
 		n.QEMU.OnPowerButton = func() bool { return time.Since(began) >= 5*time.Minute }
 
 		p := guests.PendingChanges{Editor: n.Editor, Creator: n.Creator, Power: n.Power}
-		recoverers := guest.Recoverers{OfGuest: map[operation.Kind]guest.Recoverer{}}
+		recoverers := guest.NewRecoverers()
 		p.AddRecoverer(recoverers)
 		defer task.Start(t.Context(), func(ctx context.Context) { n.Guests.RecoverOperations(ctx, recoverers) })()
 

@@ -145,9 +145,9 @@ func (d *Drainer) maintain(ctx context.Context, enable, withReplicas bool) (api.
 	report := api.MaintenanceResult{Node: d.Node, On: enable, Moved: []string{}, Stay: []api.UnmigratedGuest{}, Stopped: []api.UnmigratedGuest{}}
 	if enable {
 		var op *guest.HostOperation
-		ctx, op = d.Guests.BeginOnHost(ctx, operation.Drain, "")
+		ctx, op = d.Guests.BeginOnHost(ctx, operation.Drain)
 		defer op.End()
-		if err := op.Store(); err != nil {
+		if err := op.Store(operation.NoParams{}); err != nil {
 			return api.MaintenanceResult{}, err
 		}
 	}

@@ -11,22 +11,22 @@ import (
 
 // AddRecoverers says how migrations are finalized, and how an interrupted drain continues.
 func AddRecoverers(r guest.Recoverers, migrator *Migrator, drainer *Drainer) {
-	r.OfGuest[operation.Migrate] = guest.Recoverer{
+	guest.Register(r, operation.Migrate, guest.Recoverer[operation.MoveParams]{
 		IsDue:     func(g *guest.Guest) bool { return needsFinalizing(g.State()) && !g.IsMigrating() },
 		Recover:   migrator.recoverMigration,
 		IsRoutine: true,
-	}
-	r.OfHost[operation.Drain] = guest.HostRecoverer{IsDue: drainer.mayContinueDrain, Recover: drainer.continueDrain}
+	})
+	guest.RegisterOnHost(r, operation.Drain, guest.HostRecoverer[operation.NoParams]{IsDue: drainer.mayContinueDrain, Recover: drainer.continueDrain})
 }
 
 // recoverMigration finalizes a migration, whose commit point is the change of owner.
-func (m *Migrator) recoverMigration(_ context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+func (m *Migrator) recoverMigration(_ context.Context, g *guest.Guest, op operation.Stored[operation.MoveParams]) (isCompleted bool, _ error) {
 	return op.Node != m.Node, m.finalize(g)
 }
 
 // mayContinueDrain reports whether another node answers, and this node's guests are as their users want them. A migration
 // refuses a guest that is about to start.
-func (d *Drainer) mayContinueDrain(operation.Record) bool {
+func (d *Drainer) mayContinueDrain(operation.Stored[operation.NoParams]) bool {
 	isUnsettled := func(g *guest.Guest) bool {
 		now := g.State()
 		isDueToStart := now.ShouldRun() && !now.IsRunning() && now.FailureReason() == ""
@@ -36,7 +36,7 @@ func (d *Drainer) mayContinueDrain(operation.Record) bool {
 }
 
 // continueDrain completes a drain, whose commit point is the write of the maintenance flag.
-func (d *Drainer) continueDrain(ctx context.Context, _ operation.Record) (isCompleted bool, _ error) {
+func (d *Drainer) continueDrain(ctx context.Context, _ operation.Stored[operation.NoParams]) (isCompleted bool, _ error) {
 	if !d.Self.InMaintenance() {
 		return false, nil
 	}

@@ -42,10 +42,11 @@ func (c *Cloner) CloneGuest(ctx context.Context, guestName string, options api.C
 	if err := c.checkDestination(options); err != nil {
 		return work, err
 	}
-	ctx, op := c.Guests.BeginOnHost(ctx, operation.Clone, options.Name)
+	ctx, op := c.Guests.BeginCreation(ctx, operation.Clone, options.Name)
 	defer op.End()
-	name, err := PlanTemporarySnapshot(op)
-	if err != nil {
+	name := TemporarySnapshotName(op.Stored().Header)
+	op.Params.TemporarySnapshot = name
+	if err := op.Store(); err != nil {
 		return work, err
 	}
 	taken, err := c.snapshots.TakeSnapshot(ctx, g.ID, api.SnapshotOptions{
@@ -119,16 +120,16 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	}
 	spec, unfiltered := withCloneFilters(spec, options.IP)
 	work.Warnings = append(work.Warnings, unfiltered...)
-	ctx, op := c.Guests.BeginOnHost(ctx, operation.Clone, options.Name)
+	ctx, op := c.Guests.BeginCreation(ctx, operation.Clone, options.Name)
 	defer op.End()
 	if options.Node != c.Node {
-		op.Record.Destination = options.Node
+		op.Params.Destination = options.Node
 	}
-	if op.Record.Starts, op.Record.Force = options.Start, options.Force; options.Memory {
+	if op.Params.Starts, op.Params.Force = options.Start, options.Force; options.Memory {
 		if snap, err = c.snapshots.fetch(ctx, snap); err != nil {
 			return work, snapshotError("clone "+vmName, err)
 		}
-		op.Record.Resume, spec.Attachments = &operation.SavedMemory{Key: snap.Key, Name: snap.Name}, snap.Spec.Attachments
+		op.Params.Resume, spec.Attachments = &operation.SavedMemory{Key: snap.Key, Name: snap.Name}, snap.Spec.Attachments
 	}
 	v, err := c.creator.CreateGuestFromExactSpec(ctx, spec, options.Force, c.diskWriter(snap, spec, &work, progress))
 	if err != nil {
@@ -146,13 +147,13 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	if options.Memory {
 		work.Phase = api.SnapshotStarting
 		progress(work)
-		if _, err := c.ResumeFromMemory(ctx, v.UUID, *op.Record.Resume); err != nil {
+		if _, err := c.ResumeFromMemory(ctx, v.UUID, *op.Params.Resume); err != nil {
 			return work, NotStartedError(v.Name, err)
 		}
 		work.Resumed = true
 	}
-	if op.Record.Destination != "" {
-		if err := c.deliver(ctx, v.UUID, op.Record, &work, progress); err != nil {
+	if op.Params.Destination != "" {
+		if err := c.deliver(ctx, v.UUID, op.Stored(), &work, progress); err != nil {
 			return work, err
 		}
 	} else if options.Start && !options.Memory {

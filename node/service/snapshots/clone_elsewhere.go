@@ -8,7 +8,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/guest"
-	"vmctl/node/operation"
 	"vmctl/node/peerapi"
 	"vmctl/node/state"
 )
@@ -30,7 +29,7 @@ func (c *Cloner) checkDestination(options api.CloneOptions) error {
 }
 
 // deliver takes a new clone to its destination, and waits until that node has done its part.
-func (c *Cloner) deliver(ctx context.Context, uuid string, op operation.Record, work *api.SnapshotProgress, progress func(api.SnapshotProgress)) error {
+func (c *Cloner) deliver(ctx context.Context, uuid string, op storedCreation, work *api.SnapshotProgress, progress func(api.SnapshotProgress)) error {
 	g, err := c.OwnedGuest(uuid)
 	if err != nil {
 		return err
@@ -48,56 +47,56 @@ func (c *Cloner) deliver(ctx context.Context, uuid string, op operation.Record, 
 		isBack = now.IsOwner() && now.Epoch() > 1 && now.PendingFailover() == nil
 		return isBack || !now.Record().Operations.Has(op.Is)
 	}); err != nil {
-		return api.Errorf(api.Unreachable, "%s is on node %s, which has not confirmed the end of the cloning", op.Name, op.Destination).
+		return api.Errorf(api.Unreachable, "%s is on node %s, which has not confirmed the end of the cloning", op.Params.Name, op.Params.Destination).
 			WithHint("See `vmctl job ls`.")
 	}
 	if isBack {
 		return c.undoDelivery(context.WithoutCancel(ctx), g, op, api.Errorf(api.Unreachable, "that node has failed"))
 	}
-	if !op.Starts || op.Resume != nil {
+	if !op.Params.Starts || op.Params.Resume != nil {
 		return nil
 	}
-	owner := peerapi.Client(c.Peers, op.Destination)
+	owner := peerapi.Client(c.Peers, op.Params.Destination)
 	defer owner.Close()
 	v, err := owner.VM(ctx, uuid)
-	if owner.Force = op.Force; err == nil && !v.Run { // release 0.3.0 does not start it; otherwise this tells why the start has failed
+	if owner.Force = op.Params.Force; err == nil && !v.Run { // release 0.3.0 does not start it; otherwise this tells why the start has failed
 		_, err = owner.Act(ctx, uuid, api.Start, 0)
 	}
 	if err != nil {
-		return NotStartedError(op.Name, err)
+		return NotStartedError(op.Params.Name, err)
 	}
 	return nil
 }
 
-func (c *Cloner) migrate(ctx context.Context, g *guest.Guest, op operation.Record, progress func(api.Migration)) (warnings []string, _ error) {
-	m, err := c.migrator.Migrate(ctx, g.ID, api.MigrationOptions{To: op.Destination, Force: op.Force}, progress)
+func (c *Cloner) migrate(ctx context.Context, g *guest.Guest, op storedCreation, progress func(api.Migration)) (warnings []string, _ error) {
+	m, err := c.migrator.Migrate(ctx, g.ID, api.MigrationOptions{To: op.Params.Destination, Force: op.Params.Force}, progress)
 	return m.Warnings, err
 }
 
 // undoDelivery removes a clone whose migration has failed, if it may. It returns the command's error.
-func (c *Cloner) undoDelivery(ctx context.Context, g *guest.Guest, op operation.Record, cause error) error {
+func (c *Cloner) undoDelivery(ctx context.Context, g *guest.Guest, op storedCreation, cause error) error {
 	refusal := api.AsError(cause)
 	switch {
 	case !g.IsOwner() || g.IsRemoved():
 		return cause
 	case c.isUnused(g, op) && c.remover.Remove(ctx, g.ID, true) == nil:
-		return api.Errorf(refusal.Code, "create %s on node %s: %s", op.Name, op.Destination, refusal.Message).WithHint("The clone has been removed.")
+		return api.Errorf(refusal.Code, "create %s on node %s: %s", op.Params.Name, op.Params.Destination, refusal.Message).WithHint("The clone has been removed.")
 	}
 	made := "cloned"
 	if c.startIfTakenBack(ctx, g, op) || g.ShouldRun() {
 		made = "cloned and started"
 	}
-	return api.Errorf(refusal.Code, "%s was %s on node %s, but cannot move to node %s: %s", op.Name, made, c.Node, op.Destination, refusal.Message).
-		WithHint("`vmctl migrate %s --to %s` tries again, and `vmctl vm rm %[1]s` removes the clone.", op.Name, op.Destination)
+	return api.Errorf(refusal.Code, "%s was %s on node %s, but cannot move to node %s: %s", op.Params.Name, made, c.Node, op.Params.Destination, refusal.Message).
+		WithHint("`vmctl migrate %s --to %s` tries again, and `vmctl vm rm %[1]s` removes the clone.", op.Params.Name, op.Params.Destination)
 }
 
 // startIfTakenBack starts a clone whose destination has failed after the commit point, as a failover would a moment later. It
 // reports whether it has done so.
-func (c *Cloner) startIfTakenBack(ctx context.Context, g *guest.Guest, op operation.Record) bool {
-	if !op.Starts || op.Resume != nil || !g.IsOwner() || g.State().Epoch() == 1 || g.ShouldRun() {
+func (c *Cloner) startIfTakenBack(ctx context.Context, g *guest.Guest, op storedCreation) bool {
+	if !op.Params.Starts || op.Params.Resume != nil || !g.IsOwner() || g.State().Epoch() == 1 || g.ShouldRun() {
 		return false
 	}
-	_, err := c.power.Act(ctx, g.ID, api.Start, api.LifecycleOptions{Force: op.Force})
+	_, err := c.power.Act(ctx, g.ID, api.Start, api.LifecycleOptions{Force: op.Params.Force})
 	if err != nil {
 		g.Log.Warn("cannot start the clone that its destination has lost", "error", err)
 	}
@@ -106,24 +105,24 @@ func (c *Cloner) startIfTakenBack(ctx context.Context, g *guest.Guest, op operat
 
 // isUnused reports whether a clone has nothing but what was copied. Its operation has kept all other commands away, but
 // only on this node: another owner may have ended the operation without this node's knowledge.
-func (c *Cloner) isUnused(g *guest.Guest, op operation.Record) bool {
+func (c *Cloner) isUnused(g *guest.Guest, op storedCreation) bool {
 	now := g.State()
-	return op.Node == c.Node && now.Epoch() == 1 && !now.ShouldRun() && !now.IsRunning() && (op.Resume == nil || now.LocalState().Epoch == 0)
+	return op.Node == c.Node && now.Epoch() == 1 && !now.ShouldRun() && !now.IsRunning() && (op.Params.Resume == nil || now.LocalState().Epoch == 0)
 }
 
 // recoverDelivery starts a clone on its destination, and removes one that has not got there. One that has run is migrated instead.
-func (c *Cloner) recoverDelivery(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, err error) {
+func (c *Cloner) recoverDelivery(ctx context.Context, g *guest.Guest, op storedCreation) (isCompleted bool, err error) {
 	switch {
-	case op.Destination == c.Node:
-		if op.Starts && op.Resume == nil && !g.ShouldRun() {
-			_, err = c.power.Act(ctx, g.ID, api.Start, api.LifecycleOptions{Force: op.Force})
+	case op.Params.Destination == c.Node:
+		if op.Params.Starts && op.Params.Resume == nil && !g.ShouldRun() {
+			_, err = c.power.Act(ctx, g.ID, api.Start, api.LifecycleOptions{Force: op.Params.Force})
 		}
 	case c.isUnused(g, op):
 		return false, c.remover.Remove(ctx, g.ID, true)
 	default:
 		if _, err = c.migrate(ctx, g, op, func(api.Migration) {}); err != nil {
 			c.startIfTakenBack(ctx, g, op)
-			err = fmt.Errorf("it stays on node %s instead of node %s: %w", c.Node, op.Destination, err)
+			err = fmt.Errorf("it stays on node %s instead of node %s: %w", c.Node, op.Params.Destination, err)
 		}
 	}
 	return true, gaveUp(err)

@@ -12,7 +12,7 @@ import (
 // still has the operation, whose undo would remove what the clone has written on its destination.
 func TestCloneThatHasReturnedIsKept(t *testing.T) {
 	g, cloner := servicetest.NewStoppedGuest(t).Guest, &Cloner{Base: service.Base{Node: "a"}}
-	op := operation.Record{Kind: operation.Clone, Node: "a", Destination: "b"}
+	op := operation.As[operation.CreationParams](operation.Record{Kind: operation.Clone, Node: "a", Destination: "b"})
 	if !cloner.isUnused(g, op) {
 		t.Error("a clone that has never left counts as used")
 	}

@@ -100,15 +100,15 @@ func (c *Cloner) RecreateDeletedGuest(ctx context.Context, snapshotID, name stri
 	if err != nil {
 		return work, err
 	}
-	ctx, op := c.Guests.BeginOnHost(ctx, operation.Create, name)
+	ctx, op := c.Guests.BeginCreation(ctx, operation.Create, name)
 	defer op.End()
 	id, err := c.chooseUUID(op, snap.Record, uuidFree)
 	if err != nil {
 		return work, err
 	}
-	if op.Record.Force = options.Force; snap.Memory && !options.NoMemory {
-		if op.Record.Starts = true; uuidFree {
-			op.Record.Resume = SavedMemoryOf(snap.Snapshot, "")
+	if op.Params.Force = options.Force; snap.Memory && !options.NoMemory {
+		if op.Params.Starts = true; uuidFree {
+			op.Params.Resume = SavedMemoryOf(snap.Snapshot, "")
 		}
 	}
 	v, err := c.createGuest(ctx, snap, name, options.Force, func(spec *specs.Spec) {
@@ -117,7 +117,7 @@ func (c *Cloner) RecreateDeletedGuest(ctx context.Context, snapshotID, name stri
 		spec.NICs = snap.Spec.NICs
 		spec.CloudInit = snap.Spec.CloudInit
 		spec.UUID = id
-		if op.Record.Resume != nil {
+		if op.Params.Resume != nil {
 			spec.Attachments = snap.Spec.Attachments
 		}
 	}, &work, progress)
@@ -139,7 +139,7 @@ func (c *Cloner) RecreateDeletedGuest(ctx context.Context, snapshotID, name stri
 		if !uuidFree {
 			_, err = c.power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: options.Force})
 		} else {
-			if work.Resumed, err = c.ResumeFromMemory(ctx, v.UUID, *op.Record.Resume); err == nil && !work.Resumed {
+			if work.Resumed, err = c.ResumeFromMemory(ctx, v.UUID, *op.Params.Resume); err == nil && !work.Resumed {
 				warning := fmt.Sprintf("%s has booted, because its saved memory cannot be used here: `vmctl events` shows why", name)
 				work.Warnings = append(work.Warnings, warning)
 			}
@@ -291,7 +291,7 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snap
 	} else {
 		spec, unfiltered = withCloneFilters(spec, nil)
 	}
-	ctx, op := c.Guests.BeginOnHost(ctx, operation.Create, guestName)
+	ctx, op := c.Guests.BeginCreation(ctx, operation.Create, guestName)
 	defer op.End()
 	if sameIdentity {
 		spec.UUID, err = c.chooseUUID(op, snap.Record, uuidFree)
@@ -300,9 +300,9 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snap
 		}
 	}
 	if !uuidFree {
-		op.Record.Resume = nil // the memory belongs to the other UUID
+		op.Params.Resume = nil // the memory belongs to the other UUID
 	}
-	if op.Record.Resume != nil {
+	if op.Params.Resume != nil {
 		spec.Attachments = snap.Spec.Attachments
 	}
 	var preallocated []string

@@ -17,7 +17,7 @@ func WasReplicated(snap snapshot.Record) bool {
 
 // chooseUUID returns the UUID of a guest that takes the place of a snapshot's, and makes it ask the original's other site before
 // it starts. That precedes the creation, which may outlast a crash.
-func (c *Cloner) chooseUUID(op *guest.HostOperation, snap snapshot.Record, isOriginalFree bool) (string, error) {
+func (c *Cloner) chooseUUID(op *guest.Creation, snap snapshot.Record, isOriginalFree bool) (string, error) {
 	id := snap.VM
 	if !isOriginalFree {
 		id = uuid.NewString()

@@ -9,15 +9,15 @@ import (
 
 // AddRecoverers says how the interrupted move of a replica ends.
 func AddRecoverers(r guest.Recoverers) {
-	r.OfGuest[operation.MoveReplica] = guest.Recoverer{Recover: recoverReplicaMove}
+	guest.Register(r, operation.MoveReplica, guest.Recoverer[operation.MoveParams]{Recover: recoverReplicaMove})
 }
 
 // recoverReplicaMove repairs the lease record, which has no level between two seats. The commit point is the change of seat.
 // If an undone move is still due, the placer begins another, which uses what has been copied.
-func recoverReplicaMove(ctx context.Context, g *guest.Guest, op operation.Record) (isCompleted bool, _ error) {
+func recoverReplicaMove(ctx context.Context, g *guest.Guest, op operation.Stored[operation.MoveParams]) (isCompleted bool, _ error) {
 	if err := g.LockStepInBackground(ctx); err != nil {
 		return false, err
 	}
 	defer g.UnlockStep()
-	return op.Destination == g.State().Partner() || op.Destination == g.NodeName(), g.RepairLeaseRecord(ctx)
+	return op.Params.Destination == g.State().Partner() || op.Params.Destination == g.NodeName(), g.RepairLeaseRecord(ctx)
 }

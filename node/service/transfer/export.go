@@ -127,10 +127,12 @@ func (e *Exporter) snapshotForExport(ctx context.Context, name string, o api.Exp
 func (e *Exporter) takeTemporarySnapshot(ctx context.Context, name string, o api.ExportOptions,
 	progress func(api.SnapshotProgress),
 ) (_ api.Snapshot, cleanup func() error, err error) {
-	ctx, op := e.Guests.BeginOnHost(ctx, operation.Export, name)
+	ctx, op := e.Guests.BeginOnHost(ctx, operation.Export)
 	options := api.SnapshotOptions{Description: "being exported", NoMemory: o.NoMemory, ExpiresSeconds: snapshots.TemporaryTTL.Seconds(), Passing: true}
 	var taken api.SnapshotProgress
-	if options.Name, err = snapshots.PlanTemporarySnapshot(op); err == nil {
+	options.Name = snapshots.TemporarySnapshotName(op.Header())
+	err = op.Store(operation.ExportParams{Name: name, TemporarySnapshot: options.Name})
+	if err == nil {
 		taken, err = e.snapshots.TakeSnapshot(ctx, name, options, progress)
 	}
 	if err != nil {

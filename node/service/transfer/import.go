@@ -37,9 +37,9 @@ func NewImporter(base service.Base, snapshots *snapshots.Service, cloner *snapsh
 // ImportGuest creates a guest from an export file, from another hypervisor's files or from a
 // running machine.
 func (im *Importer) ImportGuest(ctx context.Context, o api.ImportOptions, progress func(api.ImportExportProgress)) (work api.ImportExportProgress, err error) {
-	ctx, op := im.Guests.BeginOnHost(ctx, operation.Import, o.Name)
+	ctx, op := im.Guests.BeginCreation(ctx, operation.Import, o.Name)
 	defer op.End()
-	op.Record.Starts, op.Record.Force = o.Start, o.Force
+	op.Params.Starts, op.Params.Force = o.Start, o.Force
 	if strings.HasPrefix(o.Path, "ssh://") {
 		return im.importMachine(ctx, o, progress)
 	}
@@ -95,7 +95,7 @@ func (im *Importer) ImportGuest(ctx context.Context, o api.ImportOptions, progre
 	}
 	var copied snapshot.Snapshot
 	if _, _, err := findLocal(ctx, im.snapshots.Local, snap.ID); err != nil { // copy the snapshot only if this node does not have it yet
-		op.Record.Name, op.Record.TemporarySnapshot = work.VM, snap.ID
+		op.Params.Name, op.Params.TemporarySnapshot = work.VM, snap.ID
 		if err := op.Store(); err != nil {
 			return work, err
 		}

@@ -31,9 +31,9 @@ func (s *Service) Run(ctx context.Context) {
 		if err != nil || !hasWork(f) || s.hasOperation() {
 			return
 		}
-		_, op := s.Guests.BeginOnHost(operation.WithJob(ctx, operation.Job{ID: f.Plan.ID, User: f.Plan.User}), operation.Upgrade, "")
+		_, op := s.Guests.BeginOnHost(operation.WithJob(ctx, operation.Job{ID: f.Plan.ID, User: f.Plan.User}), operation.Upgrade)
 		defer op.End()
-		if err := op.Store(); err != nil { // the first step will fail likewise, and halt the plan
+		if err := op.Store(operation.NoParams{}); err != nil { // the first step will fail likewise, and halt the plan
 			s.Log.Warn("cannot store the upgrade", "error", err)
 		}
 		s.follow(ctx)
@@ -42,10 +42,12 @@ func (s *Service) Run(ctx context.Context) {
 
 // AddRecoverer says how the next agent continues. That is routine, because every upgrade replaces the agent.
 func (s *Service) AddRecoverer(r guest.Recoverers) {
-	r.OfHost[operation.Upgrade] = guest.HostRecoverer{IsRoutine: true, Recover: func(ctx context.Context, _ operation.Record) (bool, error) {
-		s.follow(ctx)
-		return true, ctx.Err()
-	}}
+	guest.RegisterOnHost(r, operation.Upgrade, guest.HostRecoverer[operation.NoParams]{Recover: s.recoverUpgrade, IsRoutine: true})
+}
+
+func (s *Service) recoverUpgrade(ctx context.Context, _ operation.Stored[operation.NoParams]) (isCompleted bool, _ error) {
+	s.follow(ctx)
+	return true, ctx.Err()
 }
 
 func (s *Service) hasOperation() bool {
