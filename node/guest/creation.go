@@ -72,8 +72,7 @@ func (c *Creation) Commit(tx *store.Tx) error {
 // AttachTo puts the creation into the first record of its guest, which is not stored yet.
 func (c *Creation) AttachTo(g *Guest) {
 	record := c.record()
-	c.onGuest = &Operation{guest: g, holder: operation.Holder{Record: record, Uses: record.UsesOnceStored()}}
-	g.operations.active = append(g.operations.active, c.onGuest)
+	c.onGuest = g.Operations.admitCreation(record)
 	g.PrepareFirstRecord(func(r *records.Guest) {
 		r.Operations = operation.List{record}
 		r.InstantRestore = c.InstantRestore
@@ -88,7 +87,7 @@ func (c *Creation) End() {
 	}
 
 	if c.onGuest != nil {
-		c.onGuest.End()
+		c.onGuest.end()
 	}
 	c.onHost.End()
 }

@@ -77,7 +77,7 @@ func (g *Guest) RefuseIfInternalSnapshots(ctx context.Context, attempt string, d
 	if !info.HasSnapshots {
 		return err
 	}
-	return g.refusal(attempt, "%s has internal snapshots, which the copy would lack", g.DiskFile(d).Path).
+	return refuse(g.Guest, attempt, "%s has internal snapshots, which the copy would lack", g.DiskFile(d).Path).
 		WithHint("Save them with `qemu-img convert -l`, and repeat the command with --force.")
 }
 
@@ -93,13 +93,13 @@ func (g *Guest) RefuseIfDamaged(ctx context.Context, attempt string, disks []spe
 		return err
 	}
 	if unreachable := g.unreachableDisk(ctx, disks...); unreachable != "" {
-		refusal := g.refusal(attempt, "node %s cannot reach %s", g.NodeName(), unreachable)
+		refusal := refuse(g.Guest, attempt, "node %s cannot reach %s", g.NodeName(), unreachable)
 		if !g.isReplicaEligible(ctx) {
 			return refusal
 		}
 		return refusal.WithHint("Or move the guest to its replica with `vmctl migrate %s`.", g.Name())
 	}
-	refusal := g.refusal(attempt, "an image is not intact on node %s: %s", g.NodeName(), damage)
+	refusal := refuse(g.Guest, attempt, "an image is not intact on node %s: %s", g.NodeName(), damage)
 	if !g.isReplicaEligible(ctx) {
 		return refusal.WithHint("Repair that image, or restore a snapshot or a backup. To use it as it is, run `vmctl vm set %s --protection none`.", g.Name())
 	}
@@ -182,7 +182,7 @@ func CopiedByMove(move pool.Move) Conflict {
 		}
 		for _, d := range g.Spec().LocalDisks() {
 			if old := g.DiskFile(d).Path; move.Path(old) != old && !g.Ledger().IsImageAt(d.Name, move.Path(old)) {
-				return g.refusal(attempt, "%s may be an outdated copy, and would overwrite the replica", move.Path(old)).
+				return refuse(g.Guest, attempt, "%s may be an outdated copy, and would overwrite the replica", move.Path(old)).
 					WithHint("First move the guest to its replica with `vmctl migrate %s`.", g.Name())
 			}
 		}
@@ -195,7 +195,7 @@ func CopiedByMove(move pool.Move) Conflict {
 func StreamedDuringMove(move pool.Move) Conflict {
 	return func(ctx context.Context, g *Guest, attempt string) error {
 		if Streaming(ctx, g, attempt) != nil {
-			return g.refusal(attempt, "its disks are still being streamed from a backup").
+			return refuse(g.Guest, attempt, "its disks are still being streamed from a backup").
 				WithHint("Keep the original pool at %s until they are complete, or remove the guest.", move.From)
 		}
 		ctx, cancel := context.WithTimeout(ctx, g.diskTimeout())
@@ -211,7 +211,7 @@ func StreamedDuringMove(move pool.Move) Conflict {
 				return fmt.Errorf("%s %s: %w", attempt, g.Name(), err)
 			}
 			if isIncomplete {
-				return g.refusal(attempt, "%s is incomplete, because it was copied during an instant restore", path).
+				return refuse(g.Guest, attempt, "%s is incomplete, because it was copied during an instant restore", path).
 					WithHint("Copy it again from the original pool, or remove the guest and restore it again.")
 			}
 		}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"vmctl/node/operation"
@@ -45,8 +44,8 @@ func (a *Manager) WhilePausedAtCheckpoint(ctx context.Context, g *Guest, m *stat
 
 // continueAfterDrill unpauses the guest as soon as it has its lease again, unless it leaves or stops first.
 func (a *Manager) continueAfterDrill(ctx context.Context, g *Guest, m *state.Machine) error {
-	g.UnlockStep() // the wait lasts as long as the node is cut off, and a user must be able to stop the guest
-	defer g.LockStep()
+	g.steps.unlock() // the wait lasts as long as the node is cut off, and a user must be able to stop the guest
+	defer g.steps.lock()
 	for ; g.IsOwner() && !a.IsAgentStopping(); wait.Sleep(ctx, 20*time.Millisecond) {
 		if now := g.State(); now.Machine() != m || g.IsPausedByUser() {
 			return g.setSwitchoverEpoch(0)
@@ -61,19 +60,12 @@ func (a *Manager) continueAfterDrill(ctx context.Context, g *Guest, m *state.Mac
 	return nil
 }
 
-// IsInDrill reports whether a drill of the guest is running.
-func (g *Guest) IsInDrill() bool {
-	g.operations.mu.Lock()
-	defer g.operations.mu.Unlock()
-	return slices.ContainsFunc(g.holders(), func(h operation.Holder) bool { return h.Kind == operation.Drill })
-}
-
 // LeavesInDrill waits for the end of a drill, if one is running, and reports whether the guest has moved in it.
 func (g *Guest) LeavesInDrill(ctx context.Context) bool {
-	if !g.IsInDrill() {
+	if !g.Activity().HasKind(operation.Drill) {
 		return false
 	}
-	for g.IsInDrill() && ctx.Err() == nil {
+	for g.Activity().HasKind(operation.Drill) && ctx.Err() == nil {
 		wait.Sleep(ctx, 20*time.Millisecond)
 	}
 	return !g.IsOwner()

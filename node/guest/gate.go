@@ -137,7 +137,7 @@ func (g *Guest) MakeFinal(ctx context.Context, op operation.Header) error {
 		return err
 	}
 	if stored, _ := g.OwnedOperations().Find(op.Is); stored.Committed != op.Committed || !g.hasLease() {
-		return model.Errorf(model.Unreachable, "%s that this node still owns %s", g.nobodyConfirms(), g.Name())
+		return model.Errorf(model.Unreachable, "%s that this node still owns %s", nobodyConfirms(g.Guest), g.Name())
 	}
 	return nil
 }

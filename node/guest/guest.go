@@ -10,6 +10,7 @@ import (
 
 	"vmctl/ha/scheduler"
 	"vmctl/node/model"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/state"
@@ -21,14 +22,15 @@ import (
 // and files. Other goroutines make requests by updating the state.
 type Guest struct {
 	*state.Guest
-	Secondary *replication.Secondary // replication role while another node owns the guest
-	Primary   *replication.Primary   // replication role while this node owns the guest
+	Operations *Operations
+	Secondary  *replication.Secondary // replication role while another node owns the guest
+	Primary    *replication.Primary   // replication role while this node owns the guest
 
 	// CopyBytes is how much disk space the guest's last change of pair needed on the new partner.
 	CopyBytes atomic.Int64
 
 	host             *localNode
-	operations       operations
+	steps            stepLock
 	removal          model.Removal  // the files that the guest's removal deleted and left; set by clean
 	cleaned          chan struct{}  // closed when the cleanup of a removed guest has finished
 	probed           chan struct{}  // closed after the check for a QEMU process that a previous agent left
@@ -54,8 +56,13 @@ type Guest struct {
 
 // NewGuestFromRecord returns a Guest with the given stored state. The Manager does not know the guest until it is passed to Add.
 func (a *Manager) NewGuestFromRecord(uuid string, record records.Guest, local records.LocalState) *Guest {
+	return a.newGuest(uuid, record, local, nil)
+}
+
+// newGuest also takes the operations that the previous agent has left.
+func (a *Manager) newGuest(uuid string, record records.Guest, local records.LocalState, interrupted operation.List) *Guest {
 	s := state.New(a.host.state, uuid, record, local, plannerObserver(a.host.Planner, uuid))
-	return &Guest{
+	g := &Guest{
 		Guest:            s,
 		Secondary:        replication.NewSecondary(a.host.replication, s),
 		Primary:          replication.NewPrimary(a.host.replication, s),
@@ -65,6 +72,10 @@ func (a *Manager) NewGuestFromRecord(uuid string, record records.Guest, local re
 		probed:           make(chan struct{}),
 		leaseRecordStale: make(chan struct{}, 1),
 	}
+	g.Operations = &Operations{
+		guest: s, steps: &g.steps, peers: a.host.Peers, pools: a.host.Pools, journal: a.host.Journal, agent: a, interrupted: interrupted,
+	}
+	return g
 }
 
 var errYielded = errors.New("another node is now the owner of the guest")

@@ -72,12 +72,12 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 		if missing, err := g.Hotplugger(m).MissingDevices(ctx); len(missing) == 0 || ctx.Err() != nil {
 			return err == nil
 		}
-		if g.TryLockStep() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
+		if g.steps.tryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
 		}
 		wait.Sleep(ctx, time.Second/5)
 	}
-	defer g.UnlockStep()
+	defer g.steps.unlock()
 	missing, err := g.Hotplugger(m).MissingDevices(ctx)
 	if len(missing) > 0 {
 		text := fmt.Sprintf("%s is missing %s of its spec; plugging it in again", g.Name(), strings.Join(missing, " and "))

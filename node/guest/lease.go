@@ -139,12 +139,12 @@ func (g *Guest) reconcileLeaseRecord(ctx context.Context) error {
 		if !g.leaseRecordDiffers(ctx) {
 			return nil
 		}
-		if g.TryLockStep() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
+		if g.steps.tryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
 		}
 		wait.Sleep(ctx, time.Second/5)
 	}
-	defer g.UnlockStep()
+	defer g.steps.unlock()
 	return g.RepairLeaseRecord(ctx)
 }
 

@@ -7,5 +7,5 @@ func Locked(_ context.Context, g *Guest, attempt string) error {
 	if !g.Spec().Locked {
 		return nil
 	}
-	return g.refusal(attempt, "it is locked").WithHint("If you mean this guest, first run `vmctl vm set %s --locked=false`.", g.Name())
+	return refuse(g.Guest, attempt, "it is locked").WithHint("If you mean this guest, first run `vmctl vm set %s --locked=false`.", g.Name())
 }

@@ -67,9 +67,8 @@ func (a *Manager) Load() error {
 				a.loadRemoved(row.Key, row.Value, local.Value)
 				continue
 			}
-			g := a.NewGuestFromRecord(row.Key, row.Value, local.Value)
+			g := a.newGuest(row.Key, row.Value, local.Value, interruptedOperations(row.Value, a.host.Name))
 			g.removeTemporaryFiles()
-			g.operations.interrupted = interruptedOperations(row.Value, a.host.Name)
 			a.Add(g)
 		}
 		return nil

@@ -17,7 +17,7 @@ import (
 
 func admit(t *testing.T, g *Guest, kind operation.Kind) *Operation {
 	t.Helper()
-	_, op, err := g.Admit(t.Context(), "change", operation.Record{Kind: kind, Source: "monday"})
+	_, op, err := g.Operations.admit(t.Context(), Command{Kind: kind, Attempt: "change", Params: operation.RestoreParams{Snapshot: "monday"}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,7 +28,7 @@ func admit(t *testing.T, g *Guest, kind operation.Kind) *Operation {
 func request(ctx context.Context, g *Guest, kind operation.Kind) <-chan error {
 	answer := make(chan error, 1)
 	go func() {
-		_, _, err := g.Admit(ctx, "change", operation.Record{Kind: kind})
+		_, _, err := g.Operations.admit(ctx, Command{Kind: kind, Attempt: "change"})
 		answer <- err
 	}()
 	synctest.Wait()
@@ -48,10 +48,10 @@ func TestARequestWaitsForABriefOperation(t *testing.T) {
 	inBubble(t, func(t *testing.T, g *Guest) {
 		first, waitsFor := admit(t, g, operation.AddDisk), make(chan string, 2)
 		answer := request(operation.WithJob(t.Context(), operation.Job{ID: "second", OnWait: func(reason string) { waitsFor <- reason }}), g, operation.Rename)
-		if reason := <-waitsFor; len(answer) > 0 || !strings.Contains(reason, first.Record().ID) {
+		if reason := <-waitsFor; len(answer) > 0 || !strings.Contains(reason, first.Header().ID) {
 			t.Fatalf("the request has %d answers, and is %q", len(answer), reason)
 		}
-		if first.End(); <-answer != nil {
+		if first.end(); <-answer != nil {
 			t.Error("the request is refused after the operation has ended")
 		}
 	})
@@ -73,9 +73,9 @@ func TestALongOperationRefusesByName(t *testing.T) {
 	t.Parallel()
 	g := newIdleGuest(t)
 	restore := admit(t, g, operation.Restore)
-	_, _, err := g.Admit(t.Context(), "change", operation.Record{Kind: operation.Change})
-	wantRefusal(t, "Admit", err, model.Conflict, "it is being restored from snapshot monday (job "+restore.Record().ID)
-	if !g.IsBusy() {
+	_, _, err := g.Operations.admit(t.Context(), Command{Kind: operation.Change, Attempt: "change"})
+	wantRefusal(t, "Admit", err, model.Conflict, "it is being restored from snapshot monday (job "+restore.Header().ID)
+	if !g.Activity().IsBusy() {
 		t.Error("a guest that is being restored is not busy")
 	}
 }
@@ -97,13 +97,16 @@ func TestAnInterruptedOperationKeepsItsResources(t *testing.T) {
 func TestBackgroundWorkGivesWay(t *testing.T) {
 	t.Parallel()
 	g := newIdleGuest(t)
-	copying, background := g.TryAdmitInBackground(t.Context(), operation.Record{Kind: operation.ReturnDisk})
-	context.AfterFunc(copying, background.End)
+	copying, background, err := g.Operations.admit(t.Context(), Command{Kind: operation.ReturnDisk})
+	if err != nil {
+		t.Fatal(err)
+	}
+	context.AfterFunc(copying, func() { background.end() })
 	snapshot := admit(t, g, operation.Snapshot)
 	if g.BeginBackgroundResync(t.Context(), func() error { return nil }) != nil {
 		t.Fatal("background work begins beside a command")
 	}
-	snapshot.End()
+	snapshot.end()
 
 	resync := g.BeginBackgroundResync(t.Context(), func() error { return nil }) // the partner never answers
 	if resync == nil || !g.State().MigratingOffline() {
@@ -123,13 +126,13 @@ func TestALongStepLetsTheGuestGo(t *testing.T) {
 	t.Parallel()
 	g := newIdleGuest(t)
 	op := admit(t, g, operation.AddDisk)
-	g.LockStep()
-	defer g.UnlockStep()
+	g.steps.lock()
+	defer g.steps.unlock()
 	err := op.WithoutLock("change", func() error {
-		if !g.TryLockStep() {
+		if !g.steps.tryLock() {
 			return errors.New("a stop or a switchover would wait for the step")
 		}
-		defer g.UnlockStep()
+		defer g.steps.unlock()
 		g.SetOwner("b", 9)
 		return nil
 	})
@@ -154,9 +157,47 @@ func TestNoSuccessThatAFailoverUndoes(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.AfterFunc(time.Second, func() { statetest.SetState(g, c.outcome) })
-			if op.Conclude(&err); (err == nil) != c.succeeds {
+			if op.finish(&err); (err == nil) != c.succeeds {
 				t.Errorf("%s: the command's error is %v", what, err)
 			}
 		})
+	}
+}
+
+func TestDoEndsAnOperationAsItsKindSays(t *testing.T) {
+	t.Parallel()
+	failure := errors.New("a step has failed")
+	for kind, staysStored := range map[operation.Kind]bool{operation.Restore: false, operation.Change: false, operation.Remove: true} {
+		g := newIdleGuest(t)
+		err := g.Do(t.Context(), Command{Kind: kind}, func(_ context.Context, op *Operation) error {
+			return errors.Join(op.Store(), failure)
+		})
+		if !errors.Is(err, failure) {
+			t.Errorf("%s: the command's error is %v", kind, err)
+		}
+
+		holders := g.Activity().Holders
+		isLeft := len(holders) == 1 && holders[0].IsUnattended
+		if isLeft != staysStored || (len(holders) > 0) != staysStored {
+			t.Errorf("%s leaves the operations %+v", kind, holders)
+		}
+	}
+}
+
+func TestDoChecksConflictsInItsStep(t *testing.T) {
+	t.Parallel()
+	g := newIdleGuest(t)
+	refusal := errors.New("it is in the way")
+	conflict := func(context.Context, *Guest, string) error {
+		if g.TryStep(func() {}) || !g.Activity().HasKind(operation.GrowDisk) {
+			t.Error("the conflict is checked before the admission or the step")
+		}
+		return refusal
+	}
+
+	command := Command{Kind: operation.GrowDisk, RefuseIf: []Conflict{conflict}, InOneStep: true}
+	err := g.Do(t.Context(), command, func(context.Context, *Operation) error { return errors.New("the command has run") })
+	if !errors.Is(err, refusal) || g.Activity().IsBusy() {
+		t.Errorf("the error is %v, and the activity %+v", err, g.Activity())
 	}
 }

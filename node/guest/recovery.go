@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -38,8 +37,8 @@ func (a *Manager) RecoverOperations(ctx context.Context, recoverers Recoverers) 
 	for a.hasHostLeftovers.Store(true); ctx.Err() == nil; {
 		for _, g := range a.List() {
 			for _, op := range g.OwnedOperations() {
-				if o, ctx := g.attend(ctx, op); o != nil {
-					workers.Go(func() { defer o.Leave(); g.recover(ctx, o, recoverers.ofGuest[op.Kind]) })
+				if o, ctx := g.Operations.attend(ctx, op); o != nil {
+					workers.Go(func() { defer o.leave(); a.recoverOnGuest(ctx, g, o, recoverers.ofGuest[op.Kind]) })
 				}
 			}
 		}
@@ -54,26 +53,13 @@ func (a *Manager) RecoverOperations(ctx context.Context, recoverers Recoverers) 
 	}
 }
 
-// attend makes a stored operation active for its recovery. It returns nil if the operation is active already.
-func (g *Guest) attend(ctx context.Context, op operation.Record) (*Operation, context.Context) {
-	g.operations.mu.Lock()
-	defer g.operations.mu.Unlock()
-	if slices.ContainsFunc(g.operations.active, func(o *Operation) bool { return o.holder.Is(op) }) {
-		return nil, ctx
-	}
-	o := &Operation{guest: g, holder: operation.Holder{Record: op, Uses: op.UsesOnceStored(), IsUnattended: true}}
-	ctx, o.cancel = context.WithCancel(operation.WithJob(ctx, operation.Job{ID: op.ID, User: op.User}))
-	g.operations.active = append(g.operations.active, o)
-	return o, ctx
-}
-
-func (g *Guest) recover(ctx context.Context, o *Operation, r guestRecoverer) {
+func (a *Manager) recoverOnGuest(ctx context.Context, g *Guest, o *Operation, r guestRecoverer) {
 	if r.isDue == nil {
 		r.isDue = IsSettled
 	}
-	op := o.Record()
+	op := o.record()
 	hasArrived := op.Kind == operation.Clone && op.Destination == g.NodeName() // its command has stayed on the source
-	g.host.guests.persevere(ctx, op, g.Name, r.isRoutine || hasArrived, func() (outcome, error) {
+	a.persevere(ctx, op, g.Name, r.isRoutine || hasArrived, func() (outcome, error) {
 		stored, isStored := g.OwnedOperations().Find(op.Is) // its command may have ended it a moment ago
 		switch {
 		case !isStored:
@@ -84,27 +70,19 @@ func (g *Guest) recover(ctx context.Context, o *Operation, r guestRecoverer) {
 		isCompleted, err := false, error(errUnknownKind)
 		if r.recover != nil {
 			o.setFinishing(true)
-			isCompleted, err = r.recover(ctx, g, g.withPathNow(stored))
+			isCompleted, err = r.recover(ctx, g, g.Operations.withPathNow(stored))
 		}
 		if err != nil {
 			defer o.setFinishing(false)
 		}
 		if err == nil || errors.Is(err, ErrGaveUp) {
-			g.takeInterrupted(op.Is)
+			g.Operations.takeInterrupted(op.Is)
 			if g.OwnedOperations().Has(op.Is) {
 				err = cmp.Or(o.drop(), err)
 			}
 		}
 		return outcomeOf(isCompleted), err
 	})
-}
-
-// withPathNow follows an operation's file if its pool has moved on this node.
-func (g *Guest) withPathNow(op operation.Record) operation.Record {
-	if op.Node == g.host.Name || g.host.Pools.IsShared(op.Pool) {
-		op.File = g.host.Pools.PathNow(op.Pool, op.File)
-	}
-	return op
 }
 
 // IsSettled reports whether the guest has a lease, and is not in the middle of a failover, a start or an exit.
@@ -210,40 +188,6 @@ func describeInterrupted(op operation.Record, guestName string) string {
 	return fmt.Sprintf("%sthe %s (job %s) was interrupted on node %s", guestName, op.Noun(), op.ID, op.Node)
 }
 
-// AbandonOperation drops the stored operations of a job that no command runs, at whatever step they are. It reports whether
-// there was one. A migration, an instant restore and a move to another site cannot be abandoned, because the guest depends
-// on their end.
-func (g *Guest) AbandonOperation(id string) (found bool, _ error) {
-	for _, holder := range g.Holders() {
-		if holder.ID == id && holder.Kind == operation.MoveReplica {
-			return true, g.refusal("cancel the move of the replica of", "vmctl would begin it again").
-				WithHint("Name the replica's node with `vmctl vm set %s --replica-on NODE`.", g.Name())
-		}
-		if holder.ID != id || !holder.IsUnattended {
-			continue
-		}
-		if operation.OfKind(operation.Migrate, operation.InstantRestore, operation.MoveSite)(holder.Record) {
-			return true, g.refusal("cancel the "+holder.Noun()+" of", "it ends by itself")
-		}
-		if err := g.UpdateOwnedRecord(func(r *records.Guest) { r.Operations = r.Operations.Without(holder.Is) }); err != nil {
-			return true, err
-		}
-		g.cancelActive(holder.Is)
-		g.host.Journal.Record(events.Warning, "operation-failed", g.Name(), describeInterrupted(holder.Record, g.Name())+", and a user has cancelled it")
-		found = true
-	}
-	return found, nil
-}
-
-// takeInterrupted returns and forgets those of the previous agent's operations that match.
-func (g *Guest) takeInterrupted(matches func(operation.Record) bool) operation.List {
-	g.operations.mu.Lock()
-	defer g.operations.mu.Unlock()
-	all := g.operations.interrupted
-	g.operations.interrupted = all.Without(matches)
-	return all.Without(func(op operation.Record) bool { return !matches(op) })
-}
-
 // interruptedOperations returns the operations of a stored record that have begun on the given node.
 func interruptedOperations(record records.Guest, node string) (list operation.List) {
 	for _, op := range record.Operations {
@@ -261,14 +205,14 @@ func (g *Guest) cleanUpAsFormerOwner(ctx context.Context) {
 	if g.State().Owner() == "" {
 		return
 	}
-	for _, op := range g.takeInterrupted(func(operation.Record) bool { return true }) {
+	for _, op := range g.Operations.takeInterrupted(func(operation.Record) bool { return true }) {
 		text := fmt.Sprintf("%s, and node %s has taken the guest over; `vmctl vm show %s` shows whether it has taken effect",
 			describeInterrupted(op, g.Name()), g.OwnerName(), g.Name())
 		g.host.Journal.Record(events.Warning, "operation-interrupted", g.Name(), text)
 		if op.Kind != operation.AddDisk && op.Kind != operation.RemoveDisk {
 			continue
 		}
-		op = g.withPathNow(op)
+		op = g.Operations.withPathNow(op)
 		if op.DeletesFile = op.DeletesFile && !g.isSharedFile(op.File); !HasDisk(g.Spec(), op.Disk) { // only the owner's spec is certainly current
 			if err := g.DisposeOfDisk(ctx, operation.As[operation.DiskFileParams](op)); err != nil {
 				g.Log.Error("cannot finish the removal of a disk", "error", err)

@@ -103,10 +103,10 @@ func (g *Guest) KeepRemovedDisks(ctx context.Context) error {
 
 // KeepRemovedDisksIfIdle calls KeepRemovedDisks unless a command holds the step lock, or a stored operation will.
 func (g *Guest) KeepRemovedDisksIfIdle(ctx context.Context) error {
-	if g.OwnedOperations().Has(operation.OfKind(operation.AddDisk, operation.RemoveDisk)) || !g.TryLockStep() {
+	if g.OwnedOperations().Has(operation.OfKind(operation.AddDisk, operation.RemoveDisk)) || !g.steps.tryLock() {
 		return nil
 	}
-	defer g.UnlockStep()
+	defer g.steps.unlock()
 	return g.KeepRemovedDisks(ctx)
 }
 

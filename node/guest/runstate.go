@@ -31,10 +31,10 @@ func (g *Guest) IsFrozen(ctx context.Context) bool {
 
 // WhyFrozen explains a guest for which IsFrozen is true.
 func (g *Guest) WhyFrozen() string {
-	return "its lease has ended: " + g.nobodyConfirms() + " that this node may run it"
+	return "its lease has ended: " + nobodyConfirms(g.Guest) + " that this node may run it"
 }
 
-func (g *Guest) nobodyConfirms() string {
+func nobodyConfirms(g *state.Guest) string {
 	return "neither " + g.DescribePartner() + " nor the third vote confirms"
 }
 
@@ -66,12 +66,6 @@ func EffectiveRunState(ctx context.Context, m RunStater) (runState vm.RunState, 
 		return err
 	})
 	return runState, err
-}
-
-// HasConfiguredProtection reports whether the user has configured protection for the guest. It
-// ignores the temporary level used during a migration.
-func (g *Guest) HasConfiguredProtection() bool {
-	return g.State().Record().OwnProtection().Level != specs.ProtectNone
 }
 
 // RebootsOnSwitchover reports whether a switchover would lose the running guest's memory, because

@@ -22,7 +22,7 @@ const (
 // reserved. A guest whose replica is in sync and whose new partner has a seed can fail over throughout. Any other
 // is unprotected until its new replica is in sync. The caller must hold the step lock. reason is stored for `ha why`.
 func (g *Guest) ChangePair(ctx context.Context, move *Operation, reserved uint64, reason string) error {
-	partner := move.Record().Destination
+	partner := move.record().Destination
 	m, err := g.WaitForStart(ctx)
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -77,9 +78,9 @@ func (g *Guest) AwaitExit(ctx context.Context, m *state.Machine) error {
 // CompleteReplica makes sure that the partner could boot the guest with all of its writes, even after a power cut. The guest must
 // be off, and unable to start.
 func (g *Guest) CompleteReplica(ctx context.Context) error {
-	g.CancelBackgroundWork()
-	g.LockStep()
-	defer g.UnlockStep()
+	g.Operations.CancelBackgroundWork()
+	g.steps.lock()
+	defer g.steps.unlock()
 
 	now := g.State()
 	switch {
@@ -95,23 +96,34 @@ func (g *Guest) CompleteReplica(ctx context.Context) error {
 		return nil
 	}
 
-	ctx, op := g.TryAdmitInBackground(ctx, operation.Record{Kind: operation.Resync})
-	if op == nil {
-		return errors.New("a job is using the guest")
-	}
-	defer op.End()
+	return g.Operations.do(ctx, Command{Kind: operation.Resync}, func(ctx context.Context, _ *Operation) error {
+		err := DamagedImage(ctx, g, "copy")
+		if err != nil {
+			return err
+		}
 
-	err := DamagedImage(ctx, g, "copy")
-	if err != nil {
-		return err
-	}
-
-	// A replica that is in sync stays so, and is only flushed and relieved of its checkpoint.
-	return g.Primary.ResyncStoppedGuest(ctx, func(mirror.State) {})
+		// A replica that is in sync stays so, and is only flushed and relieved of its checkpoint.
+		return g.Primary.ResyncStoppedGuest(ctx, func(mirror.State) {})
+	})
 }
 
 // HasBootedSince reports whether this agent has booted the guest after the operation began.
 func (g *Guest) HasBootedSince(op operation.Header) bool {
 	bootedAt := g.bootedAt.Load()
 	return bootedAt != nil && bootedAt.After(op.Started)
+}
+
+// BeginBackgroundResync blocks starts of a stopped guest, and returns a function that resyncs its replica and
+// then lifts the block. That function calls onSynced before it does so. It is nil if the guest is not stopped, or is busy.
+// It must be called within a step, and that function outside.
+func (g *Guest) BeginBackgroundResync(ctx context.Context, onSynced func() error) (run func() error) {
+	return g.Operations.BeginOfflineWork(ctx, operation.Resync, func(ctx context.Context) error {
+		if err := DamagedImage(ctx, g, "copy"); err != nil {
+			return err
+		}
+		if err := g.Primary.ResyncStoppedGuest(ctx, func(mirror.State) {}); err != nil {
+			return cmp.Or(ctx.Err(), err)
+		}
+		return onSynced()
+	})
 }

@@ -35,8 +35,8 @@ func (g *Guest) SwitchOver(ctx context.Context) error {
 // ownership transfer begins, and when the partner has become the owner. By the first call, the guest
 // is paused and its final checkpoint has been taken.
 func (g *Guest) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate.Phase)) error {
-	g.LockStep()
-	defer g.UnlockStep()
+	g.steps.lock()
+	defer g.steps.unlock()
 	timeout := switchoverTimeout
 	if g.RebootsOnSwitchover() {
 		timeout += g.Spec().StopTimeout()
@@ -119,8 +119,8 @@ func (g *Guest) TransferStoppedGuest(ctx context.Context) error {
 	// Flush the disks before taking the step lock, so that the second flush, in RecordSwitchover, holds
 	// the lock only briefly. The second flush detects any error.
 	_ = g.Primary.FsyncDisks()
-	g.LockStep()
-	defer g.UnlockStep()
+	g.steps.lock()
+	defer g.steps.unlock()
 	st := g.State()
 	if st.IsRunning() || st.MayBeStarting() || st.ShouldRun() {
 		return errors.New("it is being started")
@@ -201,8 +201,8 @@ func (g *Guest) switchOverCold(ctx context.Context, m *state.Machine) error {
 // transit. onPhase is called when the guest is paused, when the ownership transfer begins, and when
 // the partner has become the owner.
 func (g *Guest) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Phase)) error {
-	g.LockStep()
-	defer g.UnlockStep()
+	g.steps.lock()
+	defer g.steps.unlock()
 	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
 	st := g.State()

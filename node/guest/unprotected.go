@@ -23,13 +23,13 @@ var ErrDiskNotIntact = errors.New("the replica may be the only intact copy")
 func MayReleaseReplica(now state.State) bool {
 	record, local := now.Record(), now.LocalState()
 	return record.Spec.Protection.Level == specs.ProtectNone && !record.NeedsNoReplica && now.IsOwner() && now.HasLease() && now.Protector() == nil &&
-		local.DiskFailure == "" && now.DiskHealth() == state.DiskHealth{} && local.Prepared == 0 && !HasOperationInProgress(now)
+		local.DiskFailure == "" && now.DiskHealth() == state.DiskHealth{} && local.Prepared == 0 && now.IsSteady()
 }
 
 // ReleaseReplica tells the partner to delete its copy of an unprotected guest. It does nothing while the guest is busy, and
 // fails while one of its disks here is not intact, because that copy may then be the only one.
 func (g *Guest) ReleaseReplica(ctx context.Context) error {
-	if g.IsInUse(operation.All) {
+	if g.Activity().Uses(operation.All) {
 		return nil
 	}
 	for _, d := range g.Spec().LocalDisks() {
@@ -37,10 +37,10 @@ func (g *Guest) ReleaseReplica(ctx context.Context) error {
 			return fmt.Errorf("%w: disk %s: %w", ErrDiskNotIntact, d.Name, err)
 		}
 	}
-	if !g.TryLockStep() {
+	if !g.steps.tryLock() {
 		return nil
 	}
-	defer g.UnlockStep()
+	defer g.steps.unlock()
 	if ctx.Err() != nil || !MayReleaseReplica(g.State()) {
 		return nil
 	}

@@ -1,5 +1,5 @@
-// Package operation defines the record of a command that has several steps, and decides which operations on a guest may
-// overlap. It does no I/O. Package guest admits, stores and recovers the operations.
+// Package operation defines the record of a command that has several steps, and the parameters of each kind. It decides which
+// operations on a guest may overlap, and how each is admitted and ended. It does no I/O. Package guest runs and recovers them.
 //
 // Invariants:
 //   - A record is stored before the operation's first effect, and dropped after its last.

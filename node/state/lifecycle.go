@@ -187,3 +187,10 @@ func (g *Guest) PrepareFirstRecord(change func(*records.Guest)) {
 func (g *Guest) SetInstantRestoreProgress(fraction float64) {
 	g.updateQuietly(func(s *State) { s.streamedFraction = fraction })
 }
+
+// IsSteady reports whether the state shows no migration, failover, restore, start or planned stop. Background work waits for that.
+func (s State) IsSteady() bool {
+	isMigrating := s.Record().Migration != nil || s.LocalState().PostCopy != nil || s.MigratingOffline()
+	isPending := s.PendingFailover() != nil || s.PendingRestore() != nil
+	return !isMigrating && !isPending && !s.InPlannedStop() && !s.Starting()
+}

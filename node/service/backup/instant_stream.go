@@ -127,14 +127,21 @@ func (ir *InstantRestorer) streamUntilDone(ctx context.Context, g *guest.Guest, 
 
 // streamOffline streams the disks of a stopped guest, and gives way to its start or removal.
 func (ir *InstantRestorer) streamOffline(ctx context.Context, g *guest.Guest) error {
-	if !g.TryLockStep() {
+	var run func() error
+	g.TryStep(func() { run = ir.beginOfflineStream(ctx, g) })
+	if run == nil {
 		return errInterrupted
 	}
+	return run()
+}
+
+// beginOfflineStream must be called within a step. It returns nil if the guest is busy or not stopped.
+func (ir *InstantRestorer) beginOfflineStream(ctx context.Context, g *guest.Guest) (run func() error) {
 	stream, disks := vm.OfflineStream{QEMU: ir.qemu, Layout: g.Layout, Log: g.Log}, g.Spec().Disks
-	run := g.BeginOfflineWork(ctx, operation.OfflineStream, func(ctx context.Context) error {
+	return g.Operations.BeginOfflineWork(ctx, operation.OfflineStream, func(ctx context.Context) error {
 		defer task.Start(ctx, func(ctx context.Context) { // not every start is an operation
 			if g.Await(ctx, (*state.State).ShouldRun) == nil {
-				g.CancelOperations(operation.OfflineStream)
+				g.Operations.Cancel(operation.OfflineStream)
 			}
 		})()
 		err := streamDisks(ctx, g, func(ctx context.Context, i int, progress func(done, total int64)) error {
@@ -145,10 +152,6 @@ func (ir *InstantRestorer) streamOffline(ctx context.Context, g *guest.Guest) er
 		}
 		return err
 	})
-	if g.UnlockStep(); run == nil {
-		return errInterrupted
-	}
-	return run()
 }
 
 // streamDisks streams a guest's disks one at a time, and publishes the progress.

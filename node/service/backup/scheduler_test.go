@@ -11,6 +11,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/operation"
 	"vmctl/node/records"
+	"vmctl/node/service/servicetest"
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/node/state"
 	"vmctl/snapshot"
@@ -88,9 +89,7 @@ func TestSnapshotReuseAcrossTargets(t *testing.T) {
 	} {
 		b := newFixture(t)
 		g := b.AddGuest("web")
-		if _, _, err := g.Admit(t.Context(), "move", operation.Record{Kind: operation.MoveDisk}); err != nil { // prevents a new snapshot
-			t.Fatal(err)
-		}
+		servicetest.BeginOperation(t, g, operation.MoveDisk) // prevents a new snapshot
 		b.snapshot("web", "backup-1", snapshotstest.RandomBytes(1, 100), func(r *snapshot.Record) { r.RunState, r.Memory = test.state, test.memory })
 		if err := b.startScheduledBackup(t.Context(), "nas", records.BackupPlan{NoMemory: test.noMemory}, g, time.Time{}); (err == nil) != test.used {
 			t.Errorf("%+v: %v", test, err)

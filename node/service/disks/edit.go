@@ -160,7 +160,7 @@ func (e *Editor) createDiskFile(ctx context.Context, g *guest.Guest, op *guest.O
 			return nil, err
 		}
 	}
-	op.Plan(func(r *operation.Record) { r.File, r.DeletesFile = file.Path, true })
+	op.Plan(operation.DiskFileParams{Disk: d.Name, File: file.Path, DeletesFile: true})
 	if err := op.Store(); err != nil {
 		return nil, err
 	}
@@ -210,7 +210,7 @@ func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, del
 					return nil, err
 				}
 			}
-			op.Plan(func(r *operation.Record) { r.File, r.DeletesFile = file.Path, !keeps })
+			op.Plan(operation.DiskFileParams{Disk: d.Name, File: file.Path, DeletesFile: !keeps})
 			if err := op.Store(); err != nil {
 				return nil, err
 			}

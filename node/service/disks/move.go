@@ -60,16 +60,29 @@ func (m *Mover) MoveDisk(ctx context.Context, guestName, diskName string, option
 	if err != nil {
 		return api.DiskMove{}, err
 	}
-	ctx, op, err := g.Admit(ctx, "move disk "+diskName+" of", operation.Record{Kind: operation.MoveDisk, Disk: diskName})
-	if err != nil {
-		return api.DiskMove{}, err
-	}
-	defer op.End()
-	status, relocation, err := m.plan(ctx, g, diskName, options)
+
+	var status api.DiskMove
+	command := guest.Command{Kind: operation.MoveDisk, Params: operation.MoveDiskParams{Disk: diskName}, Attempt: "move disk " + diskName + " of"}
+	err = g.Do(ctx, command, func(ctx context.Context, op *guest.Operation) (err error) {
+		status, err = m.moveDisk(ctx, g, op, diskName, options, progress)
+		return err
+	})
+	return status, err
+}
+
+func (m *Mover) moveDisk(ctx context.Context, g *guest.Guest, op *guest.Operation, diskName string, options api.DiskMoveOptions,
+	progress func(api.DiskMove),
+) (status api.DiskMove, err error) {
+	var relocation replication.DiskRelocation
+	err = op.Step(func() (err error) {
+		status, relocation, err = m.plan(ctx, g, diskName, options)
+		return err
+	})
 	if err != nil || status.State == api.DiskMoved {
 		return status, relocationError(g.Name(), diskName, err)
 	}
-	op.Plan(func(r *operation.Record) { r.File = relocation.To.Path })
+
+	op.Plan(operation.MoveDiskParams{Disk: diskName, File: relocation.To.Path})
 	if err := op.Store(); err != nil {
 		return status, err
 	}
@@ -136,12 +149,10 @@ func relocationError(name, diskName string, err error) error {
 	return api.Errorf(api.Failed, "move disk %s of %s: %v", diskName, name, err).WithHint("The disk is where it was. See `vmctl vm show %s`.", name)
 }
 
-// plan validates a relocation and determines the destination file.
+// plan validates a relocation and determines the destination file. It must be called within a step.
 func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
 	options api.DiskMoveOptions,
 ) (status api.DiskMove, relocation replication.DiskRelocation, err error) {
-	g.LockStep()
-	defer g.UnlockStep()
 	spec := g.Spec()
 	if relocation.Disk, err = findDisk("move", spec, diskName); err != nil {
 		return status, relocation, err
@@ -376,23 +387,29 @@ func (m *Mover) moveReplica(ctx context.Context, guestName, diskName string, opt
 
 // holdForReplicaMove gives way to another command, which may take longer than the partner waits.
 func holdForReplicaMove(ctx context.Context, g *guest.Guest, switched <-chan struct{}) {
-	if !g.TryLockStep() {
-		return
-	}
-	defer g.UnlockStep()
-	if err := g.Primary.HoldForReplicaMove(ctx, switched); err != nil {
-		g.Log.Info("the move of the replica needs a resync", "reason", err)
-	}
+	g.TryStep(func() {
+		if err := g.Primary.HoldForReplicaMove(ctx, switched); err != nil {
+			g.Log.Info("the move of the replica needs a resync", "reason", err)
+		}
+	})
 }
 
 func (m *Mover) moveLocalReplica(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions,
 	progress func(api.DiskMove),
-) (api.DiskMove, error) {
-	ctx, op, err := g.Admit(ctx, "move the replica of disk "+diskName+" of", operation.Record{Kind: operation.MoveReplicaDisk, Disk: diskName})
-	if err != nil {
-		return api.DiskMove{}, err
+) (status api.DiskMove, err error) {
+	command := guest.Command{
+		Kind: operation.MoveReplicaDisk, Params: operation.MoveDiskParams{Disk: diskName}, Attempt: "move the replica of disk " + diskName + " of",
 	}
-	defer op.End()
+	err = g.Do(ctx, command, func(ctx context.Context, _ *guest.Operation) (err error) {
+		status, err = m.relocateReplica(ctx, g, diskName, options, progress)
+		return err
+	})
+	return status, err
+}
+
+func (m *Mover) relocateReplica(ctx context.Context, g *guest.Guest, diskName string, options api.DiskMoveOptions,
+	progress func(api.DiskMove),
+) (api.DiskMove, error) {
 	dir, err := m.destination(ctx, g, diskName, options)
 	if err != nil {
 		return api.DiskMove{}, err

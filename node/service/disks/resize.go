@@ -22,7 +22,7 @@ import (
 
 // ResizeDisk enlarges a guest's disk. size is either the new size, such as "20G", or an increment,
 // such as "+5G".
-func (e *Editor) ResizeDisk(ctx context.Context, guestName, diskName, size string, skipSpaceCheck bool) (_ api.VM, err error) {
+func (e *Editor) ResizeDisk(ctx context.Context, guestName, diskName, size string, skipSpaceCheck bool) (v api.VM, err error) {
 	growth, err := specs.ParseDiskResize(size)
 	if err != nil {
 		return api.VM{}, api.Errorf(api.Usage, "resize disk %s of %s: %v", diskName, guestName, err)
@@ -31,26 +31,26 @@ func (e *Editor) ResizeDisk(ctx context.Context, guestName, diskName, size strin
 	if err != nil {
 		return api.VM{}, err
 	}
-	ctx, op, err := g.Admit(ctx, "resize a disk of", operation.Record{Kind: operation.GrowDisk, Disk: diskName})
-	if err != nil {
-		return api.VM{}, err
+
+	command := guest.Command{
+		Kind: operation.GrowDisk, Params: operation.GrowDiskParams{Disk: diskName},
+		Attempt: "resize a disk of", RefuseIf: []guest.Conflict{guest.Frozen}, InOneStep: true,
 	}
-	defer op.Conclude(&err)
-	g.LockStep()
-	defer g.UnlockStep()
-	if err := g.RefuseIf(ctx, "resize a disk of", guest.Frozen); err != nil {
-		return api.VM{}, err
-	}
-	if err := g.WaitForExitHandling(ctx); err != nil {
-		return api.VM{}, err
-	}
-	warnings, err := e.resize(ctx, g, op, growth, skipSpaceCheck)
-	if err != nil {
-		return api.VM{}, resizeError(g.Name(), diskName, err)
-	}
-	v := e.viewer.View(ctx, g)
-	v.Warnings = warnings
-	return v, nil
+	err = g.Do(ctx, command, func(ctx context.Context, op *guest.Operation) error {
+		if err := g.WaitForExitHandling(ctx); err != nil {
+			return err
+		}
+
+		warnings, err := e.resize(ctx, g, op, diskName, growth, skipSpaceCheck)
+		if err != nil {
+			return resizeError(g.Name(), diskName, err)
+		}
+
+		v = e.viewer.View(ctx, g)
+		v.Warnings = warnings
+		return nil
+	})
+	return v, err
 }
 
 // resizeError adds the attempted operation to err, unless err maps to an API error.
@@ -62,8 +62,9 @@ func resizeError(name, diskName string, err error) error {
 	return api.Errorf(api.Failed, "resize disk %s of %s: %v", diskName, name, err).WithHint("See `vmctl vm show %s`. A disk cannot become smaller.", name)
 }
 
-func (e *Editor) resize(ctx context.Context, g *guest.Guest, op *guest.Operation, growth specs.DiskResize, force bool) (warnings []string, err error) {
-	diskName := op.Record().Disk
+func (e *Editor) resize(ctx context.Context, g *guest.Guest, op *guest.Operation, diskName string, growth specs.DiskResize,
+	force bool,
+) (warnings []string, err error) {
 	i, err := findDisk("resize", g.Spec(), diskName)
 	if err != nil {
 		return nil, err
@@ -116,7 +117,7 @@ func (e *Editor) resize(ctx context.Context, g *guest.Guest, op *guest.Operation
 	if err := vm.CheckDiskFileSizeLimit(g.DiskFile(g.Spec().Disks[i]), newSize); err != nil {
 		return nil, fmt.Errorf("resize disk %s of %s: %w", diskName, g.Name(), err)
 	}
-	op.Plan(func(r *operation.Record) { r.Size = newSize })
+	op.Plan(operation.GrowDiskParams{Disk: diskName, Size: newSize})
 	if err := op.Store(); err != nil {
 		return nil, err
 	}

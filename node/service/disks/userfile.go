@@ -33,9 +33,8 @@ const (
 
 // dueToReturn returns the index of a disk that can be copied back to the user's file now, or -1.
 func dueToReturn(now state.State) int {
-	busy := guest.HasOperationInProgress(now)
 	isSettled := now.CheckedForLeftoverQEMU() && now.HasLease() && now.ShouldRun() == now.IsRunning()
-	if len(now.LocalState().UserFiles) == 0 || !now.IsOwner() || now.Removed() || !isSettled || busy {
+	if len(now.LocalState().UserFiles) == 0 || !now.IsOwner() || now.Removed() || !isSettled || !now.IsSteady() {
 		return -1
 	}
 	return slices.IndexFunc(now.Record().Spec.Disks, func(d specs.Disk) bool {
@@ -72,16 +71,23 @@ func (m *Mover) RunCopyBackToUserFiles(ctx context.Context) {
 // returnDisk copies one of the guest's disks back to the file that the user supplied (path=). It
 // returns nil if a user's command cancels the copy.
 func (m *Mover) returnDisk(ctx context.Context, g *guest.Guest) error {
-	ctx, op := g.TryAdmitInBackground(ctx, operation.Record{Kind: operation.ReturnDisk})
-	if op == nil {
+	err := g.Do(ctx, guest.Command{Kind: operation.ReturnDisk}, func(ctx context.Context, _ *guest.Operation) error {
+		// The copy is no step, because a command's step may wait for it to end.
+		var now state.State
+		hasRun := g.TryStep(func() { now = g.State() })
+		if !hasRun {
+			return nil
+		}
+		return m.copyBack(ctx, g, now)
+	})
+	if errors.Is(err, guest.ErrBusy) {
 		return nil
 	}
-	defer op.End()
-	if !g.TryLockStep() {
-		return nil
-	}
-	now := g.State()
-	g.UnlockStep() // unlock before the copy: a command may take the lock and then wait for the copy to end
+	return err
+}
+
+// copyBack returns the disk that is due in the given state, if any.
+func (m *Mover) copyBack(ctx context.Context, g *guest.Guest, now state.State) error {
 	i := dueToReturn(now)
 	if i < 0 {
 		return nil

@@ -207,13 +207,19 @@ func (w *worker) handOver(ctx context.Context, request offsite.MoveRequest, repo
 	if err != nil {
 		return nil, err
 	}
-	ctx, op, err := g.Admit(ctx, "hand over", operation.Record{
-		Kind: operation.MoveSite, Source: st.claim.Site, Name: request.Name, StopTimeout: request.StopTimeout,
+
+	move := operation.MoveSiteParams{Site: st.claim.Site, Name: request.Name, StopTimeout: request.StopTimeout}
+	command := guest.Command{Kind: operation.MoveSite, Params: move, Attempt: "hand over"}
+	err = g.Do(ctx, command, func(ctx context.Context, op *guest.Operation) (err error) {
+		warnings, err = w.moveToOtherSite(ctx, g, op, move, request, report)
+		return err
 	})
-	if err != nil {
-		return nil, err
-	}
-	defer op.Leave()
+	return warnings, err
+}
+
+func (w *worker) moveToOtherSite(ctx context.Context, g *guest.Guest, op *guest.Operation, move operation.MoveSiteParams,
+	request offsite.MoveRequest, report func(api.DRPhase, int64),
+) (warnings []string, err error) {
 	for rounds := 0; ; {
 		began := time.Now()
 		if _, err := w.sendPatiently(ctx, request, report); err != nil {
@@ -232,19 +238,20 @@ func (w *worker) handOver(ctx context.Context, request offsite.MoveRequest, repo
 	if err := op.Claim(ctx, "hand over", operation.All); err != nil {
 		return nil, err
 	}
-	op.Plan(func(r *operation.Record) { r.Starts = g.ShouldRun() })
+	move.Starts = g.ShouldRun()
+	op.Plan(move)
 	if err := op.Store(); err != nil {
 		return nil, err
 	}
-	warnings, err = w.commitMove(ctx, g, op, request, report)
+	warnings, err = w.commitMove(ctx, g, op, move, request, report)
 	w.update(func(now *workerState) { now.handoverWarning = strings.Join(warnings, "; ") })
-	stored, isStored := g.OwnedOperations().Find(op.Record().Is)
+	stored, isStored := g.OwnedOperations().Find(op.Header().Is)
 	if !isStored || w.Guests.IsAgentStopping() {
 		return warnings, cmp.Or(err, error(api.Errorf(api.Conflict, "this node has lost the guest, whose new owner ends the move")))
 	}
 	failure := w.finishOwnMove(operation.WithJob(w.lifetime, operation.JobOf(ctx)), g, operation.As[operation.MoveSiteParams](stored))
 	if failure == nil || errors.Is(failure, guest.ErrGaveUp) {
-		op.End()
+		op.SetEnding(operation.Drop)
 	}
 	return warnings, cmp.Or(err, failure)
 }
@@ -262,7 +269,8 @@ func (w *worker) finishOwnMove(ctx context.Context, g *guest.Guest, op storedMov
 }
 
 // commitMove shuts the guest down, and sends its last point. The write that names this point is the commit point.
-func (w *worker) commitMove(ctx context.Context, g *guest.Guest, op *guest.Operation, request offsite.MoveRequest, report func(api.DRPhase, int64),
+func (w *worker) commitMove(ctx context.Context, g *guest.Guest, op *guest.Operation, move operation.MoveSiteParams,
+	request offsite.MoveRequest, report func(api.DRPhase, int64),
 ) (warnings []string, _ error) {
 	if g.ShouldRun() || g.IsRunning() {
 		report(api.DRStopping, 0)
@@ -285,11 +293,11 @@ func (w *worker) commitMove(ctx context.Context, g *guest.Guest, op *guest.Opera
 	if err != nil || !st.claim.IsHeld() {
 		return warnings, cmp.Or(err, error(api.Errorf(api.Conflict, "the other site has promoted it meanwhile")))
 	}
-	holder := w.outbox.receiver
-	op.Plan(func(r *operation.Record) {
-		r.Committed, r.Point, r.Holder, r.Generation = true, point.ID, holder, offsite.NextGeneration(st.claim.Tenure.Generation, holder)
-	})
-	return warnings, op.Store()
+
+	move.Point = point.ID
+	move.Holder = w.outbox.receiver
+	move.Generation = offsite.NextGeneration(st.claim.Tenure.Generation, move.Holder)
+	return warnings, op.Commit(move)
 }
 
 // sendPatiently sends a point for a move, across cuts of the line.
@@ -371,10 +379,11 @@ func (s *Service) undoMove(ctx context.Context, g *guest.Guest, op storedMove) (
 			return err
 		}
 	}
-	g.LockStep()
-	defer g.UnlockStep()
-	if err = s.Power.StartGuest(ctx, g, true); err != nil && g.ShouldRun() { // it keeps trying, also if it must ask first
-		return fmt.Errorf("%w: %w", guest.ErrGaveUp, err)
-	}
-	return err
+	return g.Step(func() error {
+		err := s.Power.StartGuest(ctx, g, true)
+		if err != nil && g.ShouldRun() { // it keeps trying, also if it must ask first
+			return fmt.Errorf("%w: %w", guest.ErrGaveUp, err)
+		}
+		return err
+	})
 }

@@ -154,7 +154,7 @@ func (st standing) isMoving() bool {
 
 // isLeaving also counts a move that is still sending.
 func (st standing) isLeaving() bool {
-	return st.isMoving() || st.guest != nil && slices.ContainsFunc(st.guest.Holders(), func(h operation.Holder) bool { return h.Kind == operation.MoveSite })
+	return st.isMoving() || (st.guest != nil && st.guest.Activity().HasKind(operation.MoveSite))
 }
 
 // awaitsRemoval reports whether the accepting site still has a guest that it has handed back.

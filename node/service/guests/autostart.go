@@ -93,8 +93,10 @@ func startsWith(g *guest.Guest, node string) bool {
 
 // autostart starts a guest of this node if it is to start with the given host.
 func (p *Power) autostart(ctx context.Context, g *guest.Guest, host string) error {
-	g.LockStep()
-	defer g.UnlockStep()
+	return g.Step(func() error { return p.autostartInStep(ctx, g, host) })
+}
+
+func (p *Power) autostartInStep(ctx context.Context, g *guest.Guest, host string) error {
 	now := g.State()
 	spec := now.Record().Spec
 	if !spec.Autostart || spec.Recovery.Home != host || !now.IsOwner() || now.Removed() || now.ShouldRun() {
@@ -108,7 +110,7 @@ func (p *Power) autostart(ctx context.Context, g *guest.Guest, host string) erro
 	if _, err := p.capacity.AdmitHere("start", spec, false); err != nil {
 		return err
 	}
-	g.CancelBackgroundWork()
+	g.Operations.CancelBackgroundWork()
 	if err := g.SetShouldRun(ctx, true); err != nil {
 		return err
 	}

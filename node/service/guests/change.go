@@ -122,18 +122,23 @@ func withReturningNICs(current, next, patched specs.Spec, keepsAddresses bool) s
 // step lock held.
 func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operation.Kind, skipAdmission bool,
 	planChange func(*guest.Guest) (SpecChange, error),
-) (_ api.VM, err error) {
+) (v api.VM, err error) {
 	g, err := e.OwnedGuest(guestName)
 	if err != nil {
 		return api.VM{}, err
 	}
-	ctx, op, err := g.Admit(ctx, "change", operation.Record{Kind: kind})
-	if err != nil {
-		return api.VM{}, err
-	}
-	defer op.Conclude(&err)
-	g.LockStep()
-	defer g.UnlockStep()
+
+	command := guest.Command{Kind: kind, Attempt: "change", InOneStep: true}
+	err = g.Do(ctx, command, func(ctx context.Context, op *guest.Operation) (err error) {
+		v, err = e.reconfigure(ctx, g, op, skipAdmission, planChange)
+		return err
+	})
+	return v, err
+}
+
+func (e *Editor) reconfigure(ctx context.Context, g *guest.Guest, op *guest.Operation, skipAdmission bool,
+	planChange func(*guest.Guest) (SpecChange, error),
+) (api.VM, error) {
 	old := g.Spec()
 	requested, err := planChange(g)
 	if err != nil {
@@ -169,14 +174,7 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 	}
 	pending, replaced := e.pendingAfter(g.State().Record().Pending, old, spec, requested)
 	warnings = append(warnings, replaced...)
-	op.Plan(func(r *operation.Record) {
-		if r.Disk, r.ChangesCD = requested.Disk, !slices.Equal(old.CDROMs, spec.CDROMs); kind == operation.Change && records.HardwareDiffers(old, spec) {
-			r.Hardware, r.Protection, r.Pending = records.HardwareHash(spec), &spec.Protection, pending
-		}
-		if requested.setsPendingProtection {
-			r.Supersedes = operation.Protect
-		}
-	})
+	op.Plan(changeParams(op.Header().Kind, old, spec, pending, requested))
 	if err := op.Store(); err != nil {
 		return api.VM{}, err
 	}
@@ -217,6 +215,24 @@ func (e *Editor) Reconfigure(ctx context.Context, guestName string, kind operati
 	v := e.viewer.View(ctx, g)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil
+}
+
+// changeParams returns what the recovery must know of a change to the validated spec.
+func changeParams(kind operation.Kind, old, spec specs.Spec, pending *specs.Pending, requested SpecChange) operation.Params {
+	if kind != operation.Change {
+		return operation.DiskFileParams{Disk: requested.Disk}
+	}
+
+	params := operation.ChangeParams{ChangesCD: !slices.Equal(old.CDROMs, spec.CDROMs)}
+	if records.HardwareDiffers(old, spec) {
+		params.Hardware = records.HardwareHash(spec)
+		params.Protection = &spec.Protection
+		params.Pending = pending
+	}
+	if requested.setsPendingProtection {
+		params.Supersedes = operation.Protect
+	}
+	return params
 }
 
 // applySpec applies a new spec to the guest and stores it.

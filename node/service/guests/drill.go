@@ -42,12 +42,21 @@ func (d Driller) Drill(ctx context.Context, guestName string, options api.DrillO
 	if err != nil {
 		return result, err
 	}
-	ctx, op, err := g.Admit(ctx, "drill", operation.Record{Kind: operation.Drill})
-	if err != nil {
-		return result, err
-	}
-	defer op.End()
-	cutAt, err := d.failOver(ctx, g, options)
+
+	command := guest.Command{Kind: operation.Drill, Attempt: "drill"}
+	err = g.Do(ctx, command, func(ctx context.Context, op *guest.Operation) (err error) {
+		result, err = d.drill(ctx, g, op, options)
+		return err
+	})
+	return result, err
+}
+
+func (d Driller) drill(ctx context.Context, g *guest.Guest, op *guest.Operation, options api.DrillOptions) (result api.Drill, err error) {
+	var cutAt time.Time
+	err = op.Step(func() (err error) {
+		cutAt, err = d.failOver(ctx, g, options)
+		return err
+	})
 	if err != nil {
 		return result, service.Prefixed("drill "+g.Name(), err)
 	}
@@ -64,9 +73,8 @@ func (d Driller) Drill(ctx context.Context, guestName string, options api.DrillO
 		WithHint("See `vmctl ha why %s`.", g.Name())
 }
 
+// failOver must be called within a step.
 func (d Driller) failOver(ctx context.Context, g *guest.Guest, options api.DrillOptions) (cutAt time.Time, err error) {
-	g.LockStep()
-	defer g.UnlockStep()
 	m, partner := g.State().Machine(), d.Power.Peers.PartnerOf(g.ID)
 	expected, err := d.check(ctx, g, options)
 	if err != nil || m == nil {

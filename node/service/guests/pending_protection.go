@@ -52,7 +52,7 @@ func (e *Editor) recoverProtection(ctx context.Context, g *guest.Guest, op opera
 		pause, cancel := context.WithTimeout(ctx, interval)
 		err := g.Await(pause, hasEnded)
 		cancel()
-		isIdle := ctx.Err() == nil && guest.IsSettled(g) && !g.IsInUse(operation.All) // a busy guest would lose its replica_on
+		isIdle := ctx.Err() == nil && guest.IsSettled(g) && !g.Activity().Uses(operation.All) // a busy guest would lose its replica_on
 		if err == nil || isIdle && e.protect(ctx, g) == nil {
 			return true, nil
 		}

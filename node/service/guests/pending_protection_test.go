@@ -11,6 +11,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/guests"
+	"vmctl/node/service/servicetest"
 	"vmctl/node/task"
 	"vmctl/vm/specs"
 )
@@ -42,16 +43,15 @@ func TestPendingProtection(t *testing.T) {
 			}
 		}, specs.ProtectRestart},
 		"a snapshot goes first": {func(n *agenttest.Agent) {
-			_, op, err := n.Guests.Get(n.Show("web").UUID).Admit(n.T.Context(), "capture", operation.Record{Kind: operation.Snapshot})
-			n.Must(err)
-			defer op.End()
+			_, end := servicetest.BeginOperation(n.T, n.Guests.Get(n.Show("web").UUID), operation.Snapshot)
+			defer end()
 			n.Must(n.Do("web", api.Stop))
 			if time.Sleep(time.Minute); n.Show("web").Protection.Pending == "" {
 				n.T.Error("the level has changed during the snapshot")
 			}
 		}, specs.ProtectRestart},
 		"its job is cancelled": {func(n *agenttest.Agent) {
-			n.Must(errorOf(n.Status.AbandonJob(n.Guests.Get(n.Show("web").UUID).Holders()[0].ID)))
+			n.Must(errorOf(n.Status.AbandonJob(n.Guests.Get(n.Show("web").UUID).Activity().Holders[0].ID)))
 		}, specs.ProtectNone},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -75,8 +75,8 @@ func TestPendingProtection(t *testing.T) {
 					n.Must(n.Do("web", api.Stop))
 				}
 				time.Sleep(time.Minute)
-				if p := n.Show("web").Protection; p.Level != test.want || p.Pending != "" || len(g.Holders()) > 0 {
-					t.Errorf("the protection is %+v, want %s; the operations are %+v", p, test.want, g.Holders())
+				if p := n.Show("web").Protection; p.Level != test.want || p.Pending != "" || len(g.Activity().Holders) > 0 {
+					t.Errorf("the protection is %+v, want %s; the operations are %+v", p, test.want, g.Activity().Holders)
 				}
 			})
 		})

@@ -78,19 +78,32 @@ func (p *Power) Act(ctx context.Context, guestName string, verb api.LifecycleOpe
 		defer owner.Close()
 		return owner.Act(ctx, g.ID, verb, option.Bound)
 	}
-	var op *guest.Operation
+
+	var v api.VM
 	if verb == api.Start {
-		if ctx, op, err = g.Admit(ctx, "start", operation.Record{Kind: operation.Start}); err != nil {
-			return api.VM{}, err
-		}
-		defer op.End()
+		command := guest.Command{Kind: operation.Start, Attempt: "start", InOneStep: true}
+		err = g.Do(ctx, command, func(ctx context.Context, op *guest.Operation) (err error) {
+			v, err = p.actInStep(ctx, g, op, verb, option, false)
+			return err
+		})
+		return v, err
 	}
+
 	if verb == api.Stop || verb == api.Kill {
 		p.cancelReboot(ctx, g)
 	}
 	killedEarly := verb == api.Kill && guest.KillIfStopping(ctx, g)
-	g.LockStep()
-	defer g.UnlockStep()
+	err = g.Step(func() (err error) {
+		v, err = p.actInStep(ctx, g, nil, verb, option, killedEarly)
+		return err
+	})
+	return v, err
+}
+
+// actInStep needs op only for a start. The other verbs are no operations, so that none can refuse them.
+func (p *Power) actInStep(ctx context.Context, g *guest.Guest, op *guest.Operation, verb api.LifecycleOperation, option api.LifecycleOptions,
+	killedEarly bool,
+) (api.VM, error) {
 	if verb != api.Stop && verb != api.Kill {
 		if err := g.RefuseIf(ctx, string(verb), guest.Frozen); err != nil {
 			return api.VM{}, err

@@ -25,13 +25,20 @@ func (c *Creator) Preview(ctx context.Context, guestName string, patch []byte) (
 	if err != nil {
 		return preview, err
 	}
-	if g.OwnedOperations().Has(operation.OfKind(operation.Migrate, operation.InstantRestore)) { // both change the spec for a time
-		_, op, err := g.Admit(ctx, "preview a change of", operation.Record{Kind: operation.Preview})
-		if err != nil {
-			return preview, err
-		}
-		defer op.End()
+
+	if !g.OwnedOperations().Has(operation.OfKind(operation.Migrate, operation.InstantRestore)) { // both change the spec for a time
+		return c.previewChange(ctx, g, patch)
 	}
+
+	command := guest.Command{Kind: operation.Preview, Attempt: "preview a change of"}
+	err = g.Do(ctx, command, func(context.Context, *guest.Operation) (err error) {
+		preview, err = c.previewChange(ctx, g, patch)
+		return err
+	})
+	return preview, err
+}
+
+func (c *Creator) previewChange(ctx context.Context, g *guest.Guest, patch []byte) (preview api.SpecPreview, err error) {
 	old := g.Spec()
 	requested, err := patchedSpec(g, old, patch)
 	if err != nil {

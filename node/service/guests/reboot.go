@@ -21,40 +21,33 @@ func (p PendingChanges) reboot(ctx context.Context, guestName string, timeout ti
 		return api.VM{}, err
 	}
 
-	opCtx, op, err := g.Admit(ctx, "reboot", operation.Record{Kind: operation.Reboot, StopTimeout: timeout})
-	if err != nil {
-		return api.VM{}, err
-	}
+	var v api.VM
+	command := guest.Command{Kind: operation.Reboot, Params: operation.RebootParams{StopTimeout: timeout}, Attempt: "reboot"}
+	err = g.Do(ctx, command, func(opCtx context.Context, op *guest.Operation) error {
+		err := op.Step(func() error { return storeReboot(opCtx, g, op) })
+		if err != nil {
+			return err
+		}
 
-	err = storeReboot(opCtx, g, op)
-	if err != nil {
-		op.End()
-		return api.VM{}, err
-	}
+		warnings, err := p.completeReboot(opCtx, g, timeout)
+		switch {
+		case err != nil && ctx.Err() != nil: // the client is gone, but the guest must not stay off
+			op.SetEnding(operation.Keep)
+			return err
+		case err != nil && opCtx.Err() != nil:
+			return api.Errorf(api.Conflict, "reboot %s: another command has stopped it", g.Name())
+		case err != nil:
+			return err
+		}
 
-	warnings, err := p.completeReboot(opCtx, g, timeout)
-	if err != nil && ctx.Err() != nil { // the client is gone, but the guest must not stay off
-		op.Leave()
-		return api.VM{}, err
-	}
-	defer op.End()
-
-	switch {
-	case err != nil && opCtx.Err() != nil:
-		return api.VM{}, api.Errorf(api.Conflict, "reboot %s: another command has stopped it", g.Name())
-	case err != nil:
-		return api.VM{}, err
-	}
-
-	v := p.Power.viewer.View(ctx, g)
-	v.Warnings = warnings
-	return v, nil
+		v = p.Power.viewer.View(ctx, g)
+		v.Warnings = warnings
+		return nil
+	})
+	return v, err
 }
 
 func storeReboot(ctx context.Context, g *guest.Guest, op *guest.Operation) error {
-	g.LockStep()
-	defer g.UnlockStep()
-
 	if !g.IsRunning() || !g.ShouldRun() {
 		return api.Errorf(api.Conflict, "reboot %s: the guest is stopped", g.Name()).WithHint("Start it with `vmctl vm start %s`.", g.Name())
 	}
@@ -68,7 +61,11 @@ func storeReboot(ctx context.Context, g *guest.Guest, op *guest.Operation) error
 }
 
 func (p PendingChanges) completeReboot(ctx context.Context, g *guest.Guest, timeout time.Duration) (warnings []string, err error) {
-	warnings, err = p.stopForReboot(ctx, g, cmp.Or(timeout, g.Spec().StopTimeout()))
+	timeout = cmp.Or(timeout, g.Spec().StopTimeout())
+	err = g.Step(func() (err error) {
+		warnings, err = p.stopForReboot(ctx, g, timeout)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -82,8 +79,15 @@ func (p PendingChanges) completeReboot(ctx context.Context, g *guest.Guest, time
 		g.Log.Info("the rebooted guest is started like one that has crashed, because a user's start has failed", "reason", err)
 	}
 
-	g.LockStep()
-	defer g.UnlockStep()
+	err = g.Step(func() (err error) {
+		warnings, err = p.startAfterReboot(ctx, g, warnings)
+		return err
+	})
+	return warnings, err
+}
+
+// startAfterReboot must be called within a step. It adds to the reboot's warnings.
+func (p PendingChanges) startAfterReboot(ctx context.Context, g *guest.Guest, warnings []string) ([]string, error) {
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
@@ -94,11 +98,8 @@ func (p PendingChanges) completeReboot(ctx context.Context, g *guest.Guest, time
 }
 
 // stopForReboot shuts the guest down if it runs. It is still meant to run meanwhile, so it fails over if this host dies. Only
-// pending changes need it marked as stopped afterwards.
+// pending changes need it marked as stopped afterwards. It must be called within a step.
 func (p PendingChanges) stopForReboot(ctx context.Context, g *guest.Guest, timeout time.Duration) (warnings []string, err error) {
-	g.LockStep()
-	defer g.UnlockStep()
-
 	m := g.State().Machine()
 	if m == nil || ctx.Err() != nil {
 		return nil, ctx.Err()
@@ -155,7 +156,7 @@ func (p *Power) cancelReboot(ctx context.Context, g *guest.Guest) {
 			g.Log.Warn("cannot drop the guest's reboot", "error", err)
 		}
 	}
-	g.CancelOperations(operation.Reboot)
+	g.Operations.Cancel(operation.Reboot)
 	if !reboot.Committed {
 		return
 	}

@@ -37,7 +37,7 @@ func wantBoots(n *agenttest.Agent, want int) {
 	n.T.Helper()
 	v := n.Show("web")
 	boots := len(n.Logged("guest-started"))
-	if v.State != "running" || !v.Run || boots != want || len(n.Guests.Get(v.UUID).Holders()) > 0 {
+	if v.State != "running" || !v.Run || boots != want || len(n.Guests.Get(v.UUID).Activity().Holders) > 0 {
 		n.T.Errorf("after %d boots, want %d: %+v", boots, want, v)
 	}
 }

@@ -316,8 +316,11 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 
 // takeOwnership makes this node the owner of a stopped guest.
 func (r *Registrar) takeOwnership(ctx context.Context, f orphanDir, g *guest.Guest, epoch uint64, confirmed bool) error {
-	g.LockStep() // keep the guest from being started until its partner knows its new owner
-	defer g.UnlockStep()
+	// The step keeps the guest from being started until its partner knows its new owner.
+	return g.Step(func() error { return r.storeOwnership(ctx, f, g, epoch, confirmed) })
+}
+
+func (r *Registrar) storeOwnership(ctx context.Context, f orphanDir, g *guest.Guest, epoch uint64, confirmed bool) error {
 	record := g.State().Record()
 	ctx = context.WithoutCancel(ctx) // must run to completion from here
 	unclaim, err := r.topology.Current().ClaimOrphan(ctx, g.Spec())

@@ -75,21 +75,26 @@ func (r *Remover) remove(ctx context.Context, guestName string, killIfRunning, d
 		return report, api.Errorf(api.Unreachable, "remove %s: node %s does not answer, so the replica there cannot be removed", guestName, partner).
 			WithHint("Wait for that node, or give --force. Then the replica is removed when the node is back.%s", forceWarning(g))
 	}
-	ctx, op, err := g.Admit(ctx, "remove", operation.Record{Kind: operation.Remove, Force: discardsEdits})
-	if err != nil {
-		return report, err
+
+	command := guest.Command{
+		Kind: operation.Remove, Params: operation.RemoveParams{DiscardsEdits: discardsEdits}, Attempt: "remove", InOneStep: true,
+		RefuseIf: conflicts, // again, because a change may have held the step lock
 	}
-	defer op.Leave() // a removal that has been stored is completed, even if this attempt fails
-	g.LockStep()
-	defer g.UnlockStep()
-	if err := g.RefuseIf(ctx, "remove", conflicts...); err != nil { // a change may have held the step lock
-		return report, err
-	}
+	err = g.Do(ctx, command, func(ctx context.Context, op *guest.Operation) (err error) {
+		report, err = r.removeInStep(ctx, g, op, partner, killIfRunning, discardsEdits)
+		return err
+	})
+	return report, err
+}
+
+func (r *Remover) removeInStep(ctx context.Context, g *guest.Guest, op *guest.Operation, partner string,
+	killIfRunning, discardsEdits bool,
+) (report api.GuestRemovalResult, err error) {
 	if err := r.storage.RefuseHoldingUserDisks(g); err != nil {
 		return report, err
 	}
 	if killIfRunning || !g.IsRunning() { // a removal that is refused must not cost hours of copying
-		g.CancelBackgroundWork()
+		g.Operations.CancelBackgroundWork()
 	}
 	if err := g.KeepRemovedDisks(ctx); err != nil {
 		return report, service.Prefixed("remove "+g.Name(), err)
@@ -97,7 +102,7 @@ func (r *Remover) remove(ctx context.Context, guestName string, killIfRunning, d
 	if err := r.stopForRemoval(ctx, g, op, killIfRunning); err != nil {
 		return report, err
 	}
-	g.CancelOperations(operation.AddDisk)
+	g.Operations.Cancel(operation.AddDisk)
 	if discardsEdits || g.CheckHeld() == nil {
 		err = r.storage.ClaimSharedDisksForRemoval(ctx, g, killIfRunning)
 	} else if g.Spec().HasSharedDisks() { // they are spared, so their pool need not work

@@ -19,18 +19,23 @@ import (
 )
 
 // Rename renames a guest, which may be running, and updates the guests that refer to it.
-func (e *Editor) Rename(ctx context.Context, guestName, newName string) (_ api.VM, err error) {
+func (e *Editor) Rename(ctx context.Context, guestName, newName string) (v api.VM, err error) {
 	g, err := e.OwnedGuest(guestName)
 	if err = cmp.Or(err, specs.CheckGuestName(newName)); err != nil {
 		return api.VM{}, err
 	}
-	ctx, op, err := g.Admit(ctx, "rename", operation.Record{Kind: operation.Rename, Name: newName})
-	if err != nil {
-		return api.VM{}, err
-	}
-	defer op.Conclude(&err)
+
+	command := guest.Command{Kind: operation.Rename, Params: operation.RenameParams{Name: newName}, Attempt: "rename"}
+	err = g.Do(ctx, command, func(ctx context.Context, op *guest.Operation) (err error) {
+		v, err = e.rename(ctx, g, op, newName)
+		return err
+	})
+	return v, err
+}
+
+func (e *Editor) rename(ctx context.Context, g *guest.Guest, op *guest.Operation, newName string) (api.VM, error) {
 	oldName := g.Name()
-	op.Plan(func(r *operation.Record) { r.FormerName = oldName })
+	op.Plan(operation.RenameParams{Name: newName, FormerName: oldName})
 	if err := e.storeName(ctx, g, op, newName); err != nil {
 		return api.VM{}, err
 	}
@@ -48,8 +53,10 @@ func (e *Editor) Rename(ctx context.Context, guestName, newName string) (_ api.V
 }
 
 func (e *Editor) storeName(ctx context.Context, g *guest.Guest, op *guest.Operation, name string) error {
-	g.LockStep()
-	defer g.UnlockStep()
+	return op.Step(func() error { return e.storeNameInStep(ctx, g, op, name) })
+}
+
+func (e *Editor) storeNameInStep(ctx context.Context, g *guest.Guest, op *guest.Operation, name string) error {
 	if err := g.RefuseIf(ctx, "rename", guest.InTransition); err != nil {
 		return err
 	}

@@ -154,7 +154,7 @@ func (l *LeaseAlarms) raiseCoreAlarm(a ha.Alarm) {
 		l.Peers.Monitor.SetContactLost(peer.Name, a.On, describeLoss(l.Peers, peer.Name, a.Text))
 		return
 	}
-	if g := l.Guests.Get(string(a.Guest)); a.Kind == ha.AlarmUnprotected && !a.On && g != nil && g.IsChangingPair() {
+	if g := l.Guests.Get(string(a.Guest)); a.Kind == ha.AlarmUnprotected && !a.On && g != nil && g.Activity().IsChangingPair() {
 		return
 	}
 	text := a.Text

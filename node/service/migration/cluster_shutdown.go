@@ -139,9 +139,9 @@ func (d *Drainer) TakeShutdownStep(ctx context.Context, request api.ShutdownStep
 func (d *Drainer) hold(ctx context.Context) error {
 	d.Guests.HoldPlacement("the cluster is being shut down")
 	for _, g := range d.Guests.List() {
-		g.CancelOperations(operation.MoveReplica, operation.Snapshot, operation.MoveDisk)
-		if g.IsOwner() && g.IsMigrating() {
-			g.CancelOperations(operation.Migrate)
+		g.Operations.Cancel(operation.MoveReplica, operation.Snapshot, operation.MoveDisk)
+		if g.IsOwner() && g.Activity().IsMigrating() {
+			g.Operations.Cancel(operation.Migrate)
 		}
 	}
 
@@ -217,7 +217,9 @@ func (d *Drainer) stopWithCluster(ctx context.Context, g *guest.Guest) api.ShutD
 
 // powerOff shuts a guest down without changing whether it is meant to run.
 func (d *Drainer) powerOff(ctx context.Context, g *guest.Guest) (wasKilled bool, _ error) {
-	for !g.TryLockStep() { // a user's stop or reboot may have more time than the cluster
+	var err error
+	step := func() { wasKilled, err = d.shutDownWithCluster(ctx, g, wasKilled) }
+	for !g.TryStep(step) { // a user's stop or reboot may have more time than the cluster
 		if timeLeft(ctx) < killMargin && guest.KillIfStopping(context.WithoutCancel(ctx), g) {
 			wasKilled = true
 		}
@@ -225,8 +227,11 @@ func (d *Drainer) powerOff(ctx context.Context, g *guest.Guest) (wasKilled bool,
 			return wasKilled, errors.New("another command is using it")
 		}
 	}
-	defer g.UnlockStep()
+	return wasKilled, err
+}
 
+// shutDownWithCluster reports whether the guest had to be killed. For one that is off already, that is wasKilled.
+func (d *Drainer) shutDownWithCluster(ctx context.Context, g *guest.Guest, wasKilled bool) (bool, error) {
 	m := g.State().Machine()
 	if m == nil {
 		return wasKilled, nil

@@ -36,11 +36,14 @@ func (m *Migrator) finalize(g *guest.Guest) error {
 			return err
 		}
 	}
-	g.LockStep()
-	defer g.UnlockStep()
+	return g.Step(func() error { return m.finalizeEpoch(g, before.Epoch()) })
+}
+
+// finalizeEpoch does nothing if the guest has left the epoch in which its disks were flushed.
+func (m *Migrator) finalizeEpoch(g *guest.Guest, epoch uint64) error {
 	now := g.State()
 	migration := now.Record().Migration
-	if migration == nil || !now.IsOwner() || now.Removed() || now.Epoch() != before.Epoch() {
+	if migration == nil || !now.IsOwner() || now.Removed() || now.Epoch() != epoch {
 		return nil
 	}
 	if err := g.Primary.ClearSwitchoverRecord(); err != nil { // a crash may have left it without a transfer

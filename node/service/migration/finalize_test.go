@@ -34,12 +34,17 @@ func TestFinalizeFlushesWithoutLock(t *testing.T) {
 	})
 	g := &guest.Guest{Guest: fixture.Guest}
 	m := &Migrator{Base: service.Base{Node: "a"}}
-	g.LockStep() // held by another command
+	inStep, endStep := make(chan struct{}), make(chan struct{})
+	go g.TryStep(func() { // of another command
+		close(inStep)
+		<-endStep
+	})
+	<-inStep
 	done := make(chan error, 1)
 	go func() { done <- m.finalize(g) }()
 	defer func() {
 		fixture.MarkRemoved()
-		g.UnlockStep()
+		close(endStep)
 		<-done
 	}()
 	poller := waittest.Poller{Interval: time.Millisecond, Timeout: 10 * time.Second}

@@ -49,7 +49,7 @@ func (d *Drainer) mayLeaveForSpace(g *guest.Guest) bool {
 	if d.Guests.PlacementHold() != "" || isTiedToHost(g.Spec()) {
 		return false
 	}
-	return !g.IsInUse(operation.Migrate.Uses()) && !d.Self.IsDown() && d.Peers.CheckAcceptsGuests(d.Peers.PartnerOf(g.ID)) == nil
+	return !g.Activity().Uses(operation.Migrate.Uses()) && !d.Self.IsDown() && d.Peers.CheckAcceptsGuests(d.Peers.PartnerOf(g.ID)) == nil
 }
 
 // isTiedToHost reports whether a migration would cost a guest a host device or its connections.

@@ -86,15 +86,24 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 	if err := options.Check(); err != nil {
 		return initial, err
 	}
-	request := operation.Record{Kind: operation.Migrate, Destination: cmp.Or(options.To, initial.To)}
+
+	command := guest.Command{Kind: operation.Migrate, Params: operation.MoveParams{Destination: cmp.Or(options.To, initial.To)}, Attempt: "migrate"}
 	if options.DryRun {
-		request.Kind = operation.Preview
+		command.Kind = operation.Preview
 	}
-	ctx, op, err := g.Admit(ctx, "migrate", request)
-	if err != nil {
-		return initial, err
-	}
-	defer op.End()
+
+	status := initial
+	err := g.Do(ctx, command, func(ctx context.Context, op *guest.Operation) (err error) {
+		status, err = m.runMigration(ctx, g, op, initial, options, draining, progress)
+		return err
+	})
+	return status, err
+}
+
+// runMigration settles the destination, and then runs the state machine of package migrate.
+func (m *Migrator) runMigration(ctx context.Context, g *guest.Guest, op *guest.Operation, initial api.Migration, options api.MigrationOptions,
+	draining bool, progress func(api.Migration),
+) (api.Migration, error) {
 	if err := g.KeepRemovedDisksIfIdle(ctx); err != nil {
 		return initial, service.Prefixed("migrate "+g.Name(), err)
 	}
@@ -117,7 +126,7 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 	if initial.To != m.Peers.PartnerOf(g.ID) {
 		return endWithoutPair(initial, options.DryRun)
 	}
-	op.Plan(func(r *operation.Record) { r.Destination = initial.To })
+	op.Plan(operation.MoveParams{Destination: initial.To})
 	job := &migrationJob{Migrator: m, guest: g, op: op, options: options, draining: draining, status: initial, progress: progress}
 	status, err := migrate.Run(ctx, migrate.Migration{
 		Guest: initial.VM, From: initial.From, To: initial.To, Options: machineOptions(options, draining), StartTimeout: guest.StartTimeout,
@@ -189,7 +198,7 @@ var drainOptions = api.MigrationOptions{MaxSlowdown: migrate.DefaultSlowdown}
 // wait until the guest runs there, because the caller waits for all guests at the end.
 func (m *Migrator) evacuate(ctx context.Context, g *guest.Guest, progress func(api.Migration)) error {
 	isInTheWay := func(h operation.Holder) bool { return !h.IsUnattended && !h.Kind.IsBackground() && h.Uses != 0 }
-	for slices.ContainsFunc(g.Holders(), isInTheWay) {
+	for g.Activity().Has(isInTheWay) {
 		if wait.Sleep(ctx, evacuatePollInterval); ctx.Err() != nil {
 			return context.Cause(ctx)
 		}

@@ -20,10 +20,7 @@ func newMigrationJob(t *testing.T) (*migrationJob, *servicetest.StoppedGuest) {
 	t.Helper()
 	g := servicetest.NewStoppedGuest(t)
 	migrator := &Migrator{Base: service.Base{Node: "a"}, core: g.Core, hardware: new(hardware.Service)}
-	_, op, err := g.Guest.Admit(t.Context(), "migrate", operation.Record{Kind: operation.Migrate})
-	if err != nil {
-		t.Fatal(err)
-	}
+	op, _ := servicetest.BeginOperation(t, g.Guest, operation.Migrate)
 	return &migrationJob{Migrator: migrator, guest: g.Guest, op: op}, g
 }
 

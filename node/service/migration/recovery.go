@@ -12,7 +12,7 @@ import (
 // AddRecoverers says how migrations are finalized, and how an interrupted drain continues.
 func AddRecoverers(r guest.Recoverers, migrator *Migrator, drainer *Drainer) {
 	guest.Register(r, operation.Migrate, guest.Recoverer[operation.MoveParams]{
-		IsDue:     func(g *guest.Guest) bool { return needsFinalizing(g.State()) && !g.IsMigrating() },
+		IsDue:     func(g *guest.Guest) bool { return needsFinalizing(g.State()) && !g.Activity().IsMigrating() },
 		Recover:   migrator.recoverMigration,
 		IsRoutine: true,
 	})

@@ -24,15 +24,18 @@ import (
 // Reserve stores the migration in the guest's record, and prepares the guest for the given kind of
 // migration. The destination reserves space for the guest as long as that migration record exists.
 func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
-	g, needs := j.guest, operation.Migrate.UsesOnceStored()
+	needs := operation.Migrate.UsesOnceStored()
 	if kind == migrate.KindOffline {
 		needs |= operation.Power
 	}
 	if err := j.op.Claim(ctx, "migrate", needs); err != nil {
 		return err
 	}
-	g.LockStep()
-	defer g.UnlockStep()
+	return j.op.Step(func() error { return j.storeMigration(ctx, kind) })
+}
+
+func (j *migrationJob) storeMigration(ctx context.Context, kind migrate.Kind) error {
+	g := j.guest
 	if kind == migrate.KindOffline {
 		if err := g.WaitForExitHandling(ctx); err != nil {
 			return err

@@ -142,7 +142,7 @@ func (d *Drainer) DrainForShutdown(ctx context.Context, cause string) (api.NodeS
 func (d *Drainer) handOverStoppedGuests(ctx context.Context) {
 	for _, g := range d.Guests.List() {
 		partner := d.Peers.PartnerOf(g.ID)
-		if !g.IsOwner() || g.IsRunning() || g.ShouldRun() || !d.isReplicated(g) || g.IsInUse(operation.All) ||
+		if !g.IsOwner() || g.IsRunning() || g.ShouldRun() || !d.isReplicated(g) || g.Activity().Uses(operation.All) ||
 			d.Peers.Info(partner).MissingPrerequisites[g.ID] != "" || d.topology.CheckHostLabels(g.Spec(), partner) != nil {
 			continue
 		}
@@ -271,8 +271,15 @@ func (d *Drainer) stopUnlessMoved(ctx context.Context, g *guest.Guest, switchove
 	if switchoverErr == nil {
 		return true, "", nil
 	}
-	g.LockStep()
-	defer g.UnlockStep()
+
+	err = g.Step(func() (err error) {
+		moved, reason, err = d.stopAfterFailedMove(ctx, g, switchoverErr)
+		return err
+	})
+	return moved, reason, err
+}
+
+func (d *Drainer) stopAfterFailedMove(ctx context.Context, g *guest.Guest, switchoverErr error) (moved bool, reason string, err error) {
 	m := g.State().Machine()
 	if m == nil {
 		return !g.IsOwner(), "it has stopped", nil

@@ -122,10 +122,16 @@ func (j *migrationJob) UpdateThrottle(change func(*migrate.ThrottleSettings)) {
 
 // Pause pauses the guest for the whole migration and returns the time of the pause. Whichever node
 // owns the guest afterwards unpauses it.
-func (j *migrationJob) Pause(ctx context.Context) (time.Time, error) {
+func (j *migrationJob) Pause(ctx context.Context) (pausedAt time.Time, err error) {
+	err = j.op.Step(func() (err error) {
+		pausedAt, err = j.pauseIfRunning(ctx)
+		return err
+	})
+	return pausedAt, err
+}
+
+func (j *migrationJob) pauseIfRunning(ctx context.Context) (time.Time, error) {
 	g := j.guest
-	g.LockStep()
-	defer g.UnlockStep()
 	m := g.State().Machine()
 	if m == nil {
 		return time.Time{}, errors.New("it has stopped")

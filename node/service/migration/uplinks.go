@@ -63,7 +63,7 @@ func (m *Migrator) evacuateCutOffGuest(ctx context.Context, g *guest.Guest, copi
 		})
 	})()
 	for retry := minUplinkRetry; ctx.Err() == nil && g.IsOwner(); wait.Sleep(ctx, uplinkCheckInterval) {
-		if m.uplinks.BridgeToGain(g) == "" || g.IsMigrating() {
+		if m.uplinks.BridgeToGain(g) == "" || g.Activity().IsMigrating() {
 			continue
 		}
 		if err := m.migrateToUplink(ctx, g, copies); err != nil && ctx.Err() == nil {

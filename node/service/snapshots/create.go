@@ -225,23 +225,26 @@ func (c *Cloner) ResumeFromMemory(ctx context.Context, uuid string, from operati
 }
 
 func (c *Cloner) resume(ctx context.Context, g *guest.Guest, from operation.SavedMemory) (resumed bool, err error) {
-	ctx, op, err := g.Admit(ctx, "start", operation.Record{Kind: operation.Start})
-	if err != nil {
-		return false, err
-	}
-	defer op.End()
+	command := guest.Command{Kind: operation.Start, Attempt: "start"}
+	err = g.Do(ctx, command, func(ctx context.Context, op *guest.Operation) (err error) {
+		resumed, err = c.startFromMemory(ctx, g, op, from)
+		return err
+	})
+	return resumed, err
+}
+
+func (c *Cloner) startFromMemory(ctx context.Context, g *guest.Guest, op *guest.Operation, from operation.SavedMemory) (resumed bool, err error) {
 	plan := records.PendingRestore{Snapshot: from.Key, Target: from.Target, Name: from.Name, From: from.Ancestors, Spec: g.Spec(), Memory: true}
 	for _, d := range plan.Spec.Disks {
 		file := g.DiskFile(d)
 		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
 	}
-	g.LockStep()
-	if now := g.State(); now.ShouldRun() || now.LocalState().Epoch != 0 { // the memory would not fit what the guest has written
-		err = api.Errorf(api.Conflict, "resume %s: it has been started meanwhile", g.Name())
-	} else {
-		err = (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
-	}
-	g.UnlockStep()
+	err = op.Step(func() error {
+		if now := g.State(); now.ShouldRun() || now.LocalState().Epoch != 0 { // the memory would not fit what the guest has written
+			return api.Errorf(api.Conflict, "resume %s: it has been started meanwhile", g.Name())
+		}
+		return (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
+	})
 	if err != nil {
 		return false, err
 	}

@@ -35,9 +35,8 @@ func (r *Restorer) recoverRestore(ctx context.Context, g *guest.Guest, op operat
 	now := g.State()
 	pending := now.PendingRestore()
 	if pending != nil && pending.Memory && op.Params.Starts && !now.ShouldRun() {
-		g.LockStep()
-		defer g.UnlockStep()
-		return true, gaveUp(r.power.StartGuest(ctx, g, false))
+		err := g.Step(func() error { return r.power.StartGuest(ctx, g, false) })
+		return true, gaveUp(err)
 	}
 	if !now.IsRunning() {
 		g.Primary.Relocator.RemoveLeftoverFiles()

@@ -28,14 +28,23 @@ func (s *Service) TakeRecoveryPoint(ctx context.Context, g *guest.Guest, previou
 		return snapshot.Snapshot{}, fmt.Errorf("a disk has failed: %s", now.LocalState().DiskFailure)
 	case now.Record().InstantRestore != nil:
 		return snapshot.Snapshot{}, fmt.Errorf("%w: its disks are still being streamed", ErrBusy)
-	case !now.IsOwner() || !now.HasLease() || !now.CheckedForLeftoverQEMU() || guest.HasOperationInProgress(now):
+	case !now.IsOwner() || !now.HasLease() || !now.CheckedForLeftoverQEMU() || !now.IsSteady():
 		return snapshot.Snapshot{}, fmt.Errorf("%w: it is being started, moved or restored, or has no lease", ErrBusy)
 	}
-	taking, op := g.TryAdmitInBackground(ctx, operation.Record{Kind: operation.RecoveryPoint})
-	if op == nil {
+
+	var point snapshot.Snapshot
+	err := g.Do(ctx, guest.Command{Kind: operation.RecoveryPoint}, func(taking context.Context, _ *guest.Operation) (err error) {
+		point, err = s.takePoint(ctx, taking, g, previousID, onProgress)
+		return err
+	})
+	if errors.Is(err, guest.ErrBusy) {
 		return snapshot.Snapshot{}, fmt.Errorf("%w: another job uses its disks", ErrBusy)
 	}
-	defer op.End()
+	return point, err
+}
+
+// takePoint returns ErrBusy if a command has cancelled taking, which is derived from ctx.
+func (s *Service) takePoint(ctx, taking context.Context, g *guest.Guest, previousID string, onProgress func(readBytes int64)) (snapshot.Snapshot, error) {
 	store, err := s.Local.Open(taking)
 	if err != nil {
 		return snapshot.Snapshot{}, err

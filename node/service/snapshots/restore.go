@@ -65,14 +65,20 @@ func (r *Restorer) restoreUnless(ctx context.Context, vmName, snapshotName strin
 	if err := r.capacity.CheckNodeAcceptsGuests("restore", g.Name()); err != nil {
 		return work, err
 	}
-	ctx, op, err := g.Admit(ctx, "restore", operation.Record{Kind: operation.Restore, Source: snap.Name})
-	if err != nil {
-		return work, err
-	}
-	defer op.End()
-	if err := g.RefuseIf(ctx, "restore", conflicts...); err != nil {
-		return work, err
-	}
+
+	command := guest.Command{Kind: operation.Restore, Params: operation.RestoreParams{Snapshot: snap.Name}, Attempt: "restore", RefuseIf: conflicts}
+	err = g.Do(ctx, command, func(ctx context.Context, op *guest.Operation) (err error) {
+		work, err = r.revert(ctx, g, op, snap, options, progress)
+		return err
+	})
+	return work, err
+}
+
+// revert checks that the guest can have a snapshot's state, saves its present one, and restores the snapshot.
+func (r *Restorer) revert(ctx context.Context, g *guest.Guest, op *guest.Operation, snap storedSnapshot, options api.RestoreOptions,
+	progress func(api.SnapshotProgress),
+) (work api.SnapshotProgress, err error) {
+	params := operation.RestoreParams{Snapshot: snap.Name} // the name that the user knows, even if the snapshot is salvaged
 	if g.CheckHeld() != nil {
 		return work, api.Errorf(api.Unsafe, "restore %s: it has gone to another site, whose disks replace these when it returns", g.Name()).
 			WithHint("Bring it back first, with `vmctl dr move`, or restore it under another name.")
@@ -118,7 +124,8 @@ func (r *Restorer) restoreUnless(ctx context.Context, vmName, snapshotName strin
 			return work, api.AsError(err).WithHint("Nothing was changed. Stop another guest, or restore only the disks with --no-memory.")
 		}
 	}
-	op.Plan(func(r *operation.Record) { r.Starts = resumes })
+	params.Starts = resumes
+	op.Plan(params)
 	if err := op.Store(); err != nil {
 		return work, err
 	}
@@ -227,12 +234,12 @@ func (r *Restorer) restore(ctx context.Context, g *guest.Guest, snap storedSnaps
 			return causeOr(ctx, err)
 		}
 		work.Warnings = append(work.Warnings, to.warnings...)
-		g.LockStep()
-		defer g.UnlockStep()
-		if err := g.RefuseIf(ctx, "restore", guest.InTransition); err != nil {
-			return err
-		}
-		return (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
+		return g.Step(func() error {
+			if err := g.RefuseIf(ctx, "restore", guest.InTransition); err != nil {
+				return err
+			}
+			return (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
+		})
 	})
 }
 

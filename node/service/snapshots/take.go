@@ -32,11 +32,19 @@ func (s *Service) TakeSnapshot(ctx context.Context, guestName string, options ap
 	if err != nil {
 		return api.SnapshotProgress{}, err
 	}
-	ctx, op, err := g.Admit(ctx, "take a snapshot of", operation.Record{Kind: operation.Snapshot})
-	if err != nil {
-		return api.SnapshotProgress{}, err
-	}
-	defer op.End()
+
+	var work api.SnapshotProgress
+	command := guest.Command{Kind: operation.Snapshot, Attempt: "take a snapshot of"}
+	err = g.Do(ctx, command, func(ctx context.Context, _ *guest.Operation) (err error) {
+		work, err = s.takeAndReport(ctx, g, options, progress)
+		return err
+	})
+	return work, err
+}
+
+func (s *Service) takeAndReport(ctx context.Context, g *guest.Guest, options api.SnapshotOptions,
+	progress func(api.SnapshotProgress),
+) (api.SnapshotProgress, error) {
 	snap, warnings, err := s.take(ctx, g, options, "", progress)
 	if err != nil && g.IsRemoved() { // whichever step has failed, that is why
 		return api.SnapshotProgress{}, api.Errorf(api.NotFound, "take a snapshot of %s: it has been removed", g.Name())
@@ -163,12 +171,22 @@ func (s *Service) captureAndStore(ctx context.Context, g *guest.Guest, options c
 func (s *Service) capture(ctx context.Context, g *guest.Guest, store *snapshot.Store,
 	options captureOptions,
 ) (t snapshot.PutRequest, captured *replication.SnapshotCapture, err error) {
-	if !options.isRecoveryPoint {
-		g.LockStep()
-	} else if err := g.LockStepInBackground(ctx); err != nil {
-		return t, nil, err
+	step := func() (err error) {
+		t, captured, err = s.captureInStep(ctx, g, store, options)
+		return err
 	}
-	defer g.UnlockStep()
+
+	if options.isRecoveryPoint {
+		err = g.StepInBackground(ctx, step)
+	} else {
+		err = g.Step(step)
+	}
+	return t, captured, err
+}
+
+func (s *Service) captureInStep(ctx context.Context, g *guest.Guest, store *snapshot.Store,
+	options captureOptions,
+) (t snapshot.PutRequest, captured *replication.SnapshotCapture, err error) {
 	if err := g.RefuseIf(ctx, "take a snapshot of", guest.InTransition); err != nil {
 		return t, nil, err
 	}

@@ -12,7 +12,7 @@ func (s *Service) StoredJobs(ofUnreachable bool) (jobs []api.Job) {
 		jobs = append(jobs, api.Job{ID: op.ID, Node: node, Operation: op.Noun(), VM: guestName, User: op.User, Started: api.Time{Time: op.Started}, Phase: phase})
 	}
 	for _, g := range s.Guests.List() {
-		for _, holder := range g.Holders() {
+		for _, holder := range g.Activity().Holders {
 			if holder.Kind.IsBackground() && holder.Kind != operation.MoveReplica {
 				continue
 			}
@@ -55,7 +55,7 @@ func (s *Service) AbandonJob(id string) (found bool, _ error) {
 		return true, api.Errorf(api.Conflict, "cancel job %s: it is the site's upgrade", id).WithHint("Use `vmctl upgrade pause --drop`.")
 	}
 	for _, g := range s.Guests.ListInvolved() {
-		isHere, err := g.AbandonOperation(id)
+		isHere, err := g.Operations.Abandon(id)
 		if found = found || isHere; err != nil {
 			return found, err
 		}

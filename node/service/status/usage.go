@@ -140,7 +140,7 @@ func (u *Usage) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 func viewGuestUsage(ctx context.Context, g *guest.Guest, used vm.GuestUsage) *api.GuestUsage {
 	spec := g.Spec()
 	out := &api.GuestUsage{
-		VM: spec.Name, UUID: g.ID, CPUs: spec.CPUs, CPUSeconds: used.CPU.Seconds(), ResidentBytes: used.Resident, Busy: g.IsBusy(),
+		VM: spec.Name, UUID: g.ID, CPUs: spec.CPUs, CPUSeconds: used.CPU.Seconds(), ResidentBytes: used.Resident, Busy: g.Activity().IsBusy(),
 		Disks: []api.DiskUsage{}, Cards: []api.NICUsage{},
 	}
 	for _, d := range spec.Disks {

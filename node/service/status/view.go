@@ -14,6 +14,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/lease"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/service/membership"
@@ -147,7 +148,7 @@ func (s *Viewer) View(ctx context.Context, g *guest.Guest) api.VM {
 	if now := g.State(); v.PID != 0 && now.IsRunning() {
 		v.Addresses = guestAddresses(g.Spec(), now.Machine().Addresses.NICs())
 	}
-	v.InDrill = g.IsInDrill()
+	v.InDrill = g.Activity().HasKind(operation.Drill)
 	return s.withHealth(ctx, g, v)
 }
 
@@ -237,7 +238,7 @@ func (s *Viewer) viewMachine(ctx context.Context, g *guest.Guest, m *state.Machi
 	}
 	if lost := g.State().DiskHealth().SharedLost; lost != "" { // QEMU's monitor may wait for the storage
 		v.State, v.Reason = string(vm.StateIOError), "it is paused until its shared storage is back: "+lost
-	} else if query(ctx, m, v); (v.State == api.StateFrozen || v.State == string(vm.StatePaused)) && g.IsInDrill() {
+	} else if query(ctx, m, v); (v.State == api.StateFrozen || v.State == string(vm.StatePaused)) && g.Activity().HasKind(operation.Drill) {
 		v.Reason = "it is " + v.State + " for a failover drill"
 	} else if v.State == api.StateFrozen {
 		v.Reason = g.WhyFrozen()

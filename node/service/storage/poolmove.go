@@ -23,43 +23,68 @@ func (s *Service) movePool(ctx context.Context, options api.PoolOptions) (isMove
 		return false, nil, err
 	}
 	attempt := fmt.Sprintf("move pool %s to %s", move.Pool, move.To)
-	for _, g := range s.Guests.ListInvolved() {
-		if !slices.ContainsFunc(externalFiles(g), move.Holds) {
-			continue
-		}
-		_, op, err := g.Admit(ctx, attempt+", which holds", operation.Record{Kind: operation.MovePool})
-		if err == nil {
-			defer op.End()
-		} else if !slices.ContainsFunc(g.Holders(), mayWaitForPool) {
-			return false, nil, err
-		}
-		if g.IsRunning() {
-			return false, nil, api.Errorf(api.Conflict, "%s: %s runs from it", attempt, g.Name()).WithHint("First stop or migrate that guest.")
-		}
+	check := func(g *guest.Guest) error { return checkPoolMayMove(ctx, g, attempt, *move, options.Replace) }
+	err = whileHolding(ctx, s.Guests.ListInvolved(), attempt, *move, check, func() (err error) {
+		warnings, err = s.switchPoolPath(ctx, attempt, *move)
+		return err
+	})
+	return err == nil, warnings, err
+}
 
-		conflicts := []guest.Conflict{guest.StreamedDuringMove(*move), guest.CopiedByMove(*move)}
-		if !options.Replace {
-			conflicts = append(conflicts, mayPredateReplica(*move))
-		}
-		err = g.RefuseIf(ctx, attempt+", which holds", conflicts...)
-		if err != nil {
-			return false, nil, err
-		}
+// whileHolding admits an operation on each of the guests that has files in the pool, and checks that guest. It calls run before any of
+// those operations ends.
+func whileHolding(ctx context.Context, guests []*guest.Guest, attempt string, move pool.Move, check func(*guest.Guest) error, run func() error) error {
+	i := slices.IndexFunc(guests, func(g *guest.Guest) bool { return slices.ContainsFunc(externalFiles(g), move.Holds) })
+	if i < 0 {
+		return run()
 	}
-	if err := s.beginMove(attempt, *move); err != nil {
-		return false, nil, err
+
+	g := guests[i]
+	proceed := func() error {
+		if err := check(g); err != nil {
+			return err
+		}
+		return whileHolding(ctx, guests[i+1:], attempt, move, check, run)
+	}
+
+	isAdmitted := false
+	err := g.Do(ctx, guest.Command{Kind: operation.MovePool, Attempt: attempt + ", which holds"}, func(context.Context, *guest.Operation) error {
+		isAdmitted = true
+		return proceed()
+	})
+	if !isAdmitted && g.Activity().Has(mayWaitForPool) {
+		return proceed()
+	}
+	return err
+}
+
+func checkPoolMayMove(ctx context.Context, g *guest.Guest, attempt string, move pool.Move, replaces bool) error {
+	if g.IsRunning() {
+		return api.Errorf(api.Conflict, "%s: %s runs from it", attempt, g.Name()).WithHint("First stop or migrate that guest.")
+	}
+
+	conflicts := []guest.Conflict{guest.StreamedDuringMove(move), guest.CopiedByMove(move)}
+	if !replaces {
+		conflicts = append(conflicts, mayPredateReplica(move))
+	}
+	return g.RefuseIf(ctx, attempt+", which holds", conflicts...)
+}
+
+// switchPoolPath commits the move of a pool, and replaces the former path wherever it is stored.
+func (s *Service) switchPoolPath(ctx context.Context, attempt string, move pool.Move) (warnings []string, err error) {
+	if err := s.beginMove(attempt, move); err != nil {
+		return nil, err
 	}
 	for _, g := range s.Guests.ListInvolved() {
-		g.LockStep()
-		err = errors.Join(err, g.Secondary.FollowPoolMove(ctx, *move))
-		g.UnlockStep()
-		warnings = append(warnings, filesLeftBehind(g, *move)...)
+		failure := g.Step(func() error { return g.Secondary.FollowPoolMove(ctx, move) })
+		err = errors.Join(err, failure)
+		warnings = append(warnings, filesLeftBehind(g, move)...)
 	}
 	if err == nil {
-		err = s.pools.FinishMove(*move)
+		err = s.pools.FinishMove(move)
 	}
 	if err != nil {
-		return false, nil, api.Errorf(api.Failed, "%s: %v", attempt, err).WithHint("Repeat the command, or restart the agent.")
+		return nil, api.Errorf(api.Failed, "%s: %v", attempt, err).WithHint("Repeat the command, or restart the agent.")
 	}
 	for _, g := range s.Guests.ListInvolved() {
 		if !g.IsOwner() && slices.ContainsFunc(externalFiles(g), move.Holds) {
@@ -67,7 +92,7 @@ func (s *Service) movePool(ctx context.Context, options api.PoolOptions) (isMove
 		}
 	}
 	s.Journal.Record(events.Info, "pool-moved", "", fmt.Sprintf("pool %s has moved from %s to %s on this node", move.Pool, move.From, move.To))
-	return true, warnings, nil
+	return warnings, nil
 }
 
 // mayPredateReplica is guest.CopiedByMove for a replica that is outdated. A copy of the pool can be older still, and only the user knows.

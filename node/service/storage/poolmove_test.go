@@ -9,6 +9,7 @@ import (
 	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
+	"vmctl/node/service/servicetest"
 	"vmctl/store/needtest"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
@@ -45,10 +46,9 @@ func TestPoolMoveDuringAnInstantRestore(t *testing.T) {
 		n.Must(g.UpdateRecord(func(r *records.Guest) {
 			r.Operations = operation.List{{ID: "pending", Kind: operation.Protect, Protection: &specs.Protection{Level: specs.ProtectRestart}}}
 		}))
-		_, snapshot, err := g.Admit(t.Context(), "capture", operation.Record{Kind: operation.Snapshot})
-		n.Must(err)
+		_, endSnapshot := servicetest.BeginOperation(t, g, operation.Snapshot)
 		n.WantRefusal(addPool(moved), api.Conflict, "being captured")
-		snapshot.End()
+		endSnapshot()
 		n.Must(addPool(moved))
 	})
 }

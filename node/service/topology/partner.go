@@ -104,24 +104,27 @@ func (r placementRequest) afterSeed(node string) placementRequest {
 // moveReplica seeds a node and makes it the guest's partner. The guest's replication, or the stoppedWatcher, completes the replica.
 // The context seeding covers only the copy. The replica is not synced during the change of pair, so the move seems obsolete then.
 func (t *grown) moveReplica(ctx, seeding context.Context, g *guest.Guest, node, cause string) error {
-	yielding, move, err := g.AdmitAtOnce(seeding, moveAttempt, operation.Record{Kind: operation.MoveReplica, Destination: node}, operation.MoveReplica.Uses())
-	if err != nil {
+	command := guest.Command{Kind: operation.MoveReplica, Params: operation.MoveParams{Destination: node}, Attempt: moveAttempt}
+	return g.Do(seeding, command, func(yielding context.Context, move *guest.Operation) error {
+		if err := move.Store(); err != nil {
+			return err
+		}
+
+		err := t.seedPartner(yielding, g, node, 0, func(mirror.State) {})
+		if err != nil {
+			return cmp.Or(yielding.Err(), err) // giving way to a command is no failure
+		}
+
+		ctx := operation.WithJob(ctx, operation.JobOf(yielding))
+		gaveWay := g.StepInBackground(yielding, func() error {
+			_, err = t.changePartner(ctx, g, t.requestFor(ctx, g, node).afterSeed(node), cause)
+			return nil
+		})
+		if gaveWay != nil {
+			return yielding.Err()
+		}
 		return err
-	}
-	defer move.End()
-	if err := move.Store(); err != nil {
-		return err
-	}
-	if err = t.seedPartner(yielding, g, node, 0, func(mirror.State) {}); err == nil {
-		err = g.LockStepInBackground(yielding)
-	}
-	if err != nil {
-		return cmp.Or(yielding.Err(), err) // giving way to a command is no failure
-	}
-	defer g.UnlockStep()
-	ctx = operation.WithJob(ctx, operation.JobOf(yielding))
-	_, err = t.changePartner(ctx, g, t.requestFor(ctx, g, node).afterSeed(node), cause)
-	return err
+	})
 }
 
 // checkDisksTrusted fails if the guest's replica may have writes that its own disks have lost.
@@ -172,12 +175,18 @@ func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRe
 	if err := cmp.Or(t.checkDisksTrusted(ctx, g), g.RefuseIf(ctx, moveAttempt, guest.InTransition)); err != nil {
 		return false, err
 	}
+
 	// The operation's context is not used, so that a command waits for this step. To cancel it would outdate the replica.
-	_, move, err := g.AdmitAtOnce(ctx, moveAttempt, operation.Record{Kind: operation.MoveReplica}, operation.Disks|operation.Placement)
-	if err != nil {
-		return false, err
-	}
-	defer move.End()
+	command := guest.Command{Kind: operation.MoveReplica, Attempt: moveAttempt, AlsoUses: operation.Disks}
+	err := g.Do(ctx, command, func(_ context.Context, move *guest.Operation) (err error) {
+		changed, err = t.changeSeat(ctx, g, move, r, cause)
+		return err
+	})
+	return changed, err
+}
+
+// changeSeat reserves a seat with the best partner in the registry, and moves the guest to it.
+func (t *grown) changeSeat(ctx context.Context, g *guest.Guest, move *guest.Operation, r placementRequest, cause string) (changed bool, err error) {
 	old := g.State().Partner()
 	if _, err := t.choosePartner(r, nil); err != nil { // spare etcd a guest that fits nowhere
 		return false, err
@@ -203,7 +212,7 @@ func (t *grown) changePartner(ctx context.Context, g *guest.Guest, r placementRe
 	if err != nil || choice.Host == old {
 		return false, err
 	}
-	move.Plan(func(r *operation.Record) { r.Destination = choice.Host })
+	move.Plan(operation.MoveParams{Destination: choice.Host})
 	if err := cmp.Or(g.Primary.AnnounceAlteration(ctx), move.Store()); err != nil {
 		return false, err
 	}
@@ -268,13 +277,14 @@ func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options 
 		}
 		r = r.afterSeed(choice.Host)
 	}
-	g.LockStep()
-	defer g.UnlockStep()
-	if _, err = t.changePartner(ctx, g, r, "it was migrated"); err != nil && options.To == "" && t.canSwitchOver(g) { // as when etcd is unavailable
-		status.To, status.Warnings = partner, nil
-		return nil
-	}
-	return err
+	return g.Step(func() error {
+		_, err := t.changePartner(ctx, g, r, "it was migrated")
+		if err != nil && options.To == "" && t.canSwitchOver(g) { // as when etcd is unavailable
+			status.To, status.Warnings = partner, nil
+			return nil
+		}
+		return err
+	})
 }
 
 // phaseSeeding names the time that a migration spends before its change of pair.

@@ -124,17 +124,19 @@ func (p *placer) placeAll(ctx context.Context, roster *records.Roster) {
 			if move.isObsolete(now, only, cause, p.Peers.Silence(move.to) > 0) {
 				move.cancel()
 			}
-		case time.Since(p.triedAt[g.ID]) < placementRetryDelay || g.IsMigrating():
+		case time.Since(p.triedAt[g.ID]) < placementRetryDelay || g.Activity().IsMigrating():
 		case cause == "" || !isUrgent && p.grown.isCatchingUp(now):
 		case isSeeded && mayCopy:
 			if err = p.startMove(ctx, g, only, cause); err == nil {
 				seeding++
 			}
-		case !isSeeded && (syncing < maxFirstSyncs || !g.IsRunning()) && g.TryLockStep():
+		case !isSeeded && (syncing < maxFirstSyncs || !g.IsRunning()):
 			var changed bool
-			changed, err = p.grown.changePartner(ctx, g, p.grown.requestFor(ctx, g, only), cause)
-			g.UnlockStep()
-			if p.triedAt[g.ID] = time.Now(); changed && g.IsRunning() {
+			hasRun := g.TryStep(func() { changed, err = p.grown.changePartner(ctx, g, p.grown.requestFor(ctx, g, only), cause) })
+			if hasRun {
+				p.triedAt[g.ID] = time.Now()
+			}
+			if changed && g.IsRunning() {
 				syncing++
 			}
 		}
@@ -172,19 +174,21 @@ func isSettled(now state.State) bool {
 func (p *placer) updateRecord(g *guest.Guest) {
 	now := g.State()
 	isStale := now.HasStalePlacement() || now.LocalState().Seat != now.Seat()
-	if !isStale && !isDueToSettle(now) || !g.TryLockStep() {
+	if !isStale && !isDueToSettle(now) {
 		return
 	}
-	defer g.UnlockStep()
-	var err error
-	if isStale && g.IsOwner() {
-		err = g.RecordSeat("")
-	} else if isDueToSettle(g.State()) {
-		err = markSettled(g)
-	}
-	if err != nil {
-		g.Log.Warn("cannot store the guest's placement; will retry", "error", err)
-	}
+
+	g.TryStep(func() {
+		var err error
+		if isStale && g.IsOwner() {
+			err = g.RecordSeat("")
+		} else if isDueToSettle(g.State()) {
+			err = markSettled(g)
+		}
+		if err != nil {
+			g.Log.Warn("cannot store the guest's placement; will retry", "error", err)
+		}
+	})
 }
 
 // reasonToMove returns why a guest needs another partner, or "". only is the node that it must be, if
@@ -266,15 +270,16 @@ func (p *placer) updateRegistry(ctx context.Context) {
 // updateEntry reports whether it had the chance to update a guest's entry. The step lock keeps it from
 // undoing the reservation of a rename or a change of pair.
 func (p *placer) updateEntry(ctx context.Context, g *guest.Guest, failure *error) bool {
-	if _, claimed := p.Peers.Claim(g.ID); claimed || !g.TryLockStep() {
+	if _, claimed := p.Peers.Claim(g.ID); claimed {
 		return false
 	}
-	defer g.UnlockStep()
-	err := p.grown.registry.UpdateGuest(ctx, g.ID, func(all map[string]registry.Entry) (registry.Entry, error) { return p.grown.entryOf(g, all[g.ID]) })
-	if err != error(errSuperseded) {
-		*failure = err
-	}
-	return true
+
+	return g.TryStep(func() {
+		err := p.grown.registry.UpdateGuest(ctx, g.ID, func(all map[string]registry.Entry) (registry.Entry, error) { return p.grown.entryOf(g, all[g.ID]) })
+		if err != error(errSuperseded) {
+			*failure = err
+		}
+	})
 }
 
 // maxMoveBackoff limits the delay after failed copies. It is longer than a node keeps an unused seed, so

@@ -15,9 +15,9 @@ func AddRecoverers(r guest.Recoverers) {
 // recoverReplicaMove repairs the lease record, which has no level between two seats. The commit point is the change of seat.
 // If an undone move is still due, the placer begins another, which uses what has been copied.
 func recoverReplicaMove(ctx context.Context, g *guest.Guest, op operation.Stored[operation.MoveParams]) (isCompleted bool, _ error) {
-	if err := g.LockStepInBackground(ctx); err != nil {
-		return false, err
-	}
-	defer g.UnlockStep()
-	return op.Params.Destination == g.State().Partner() || op.Params.Destination == g.NodeName(), g.RepairLeaseRecord(ctx)
+	err := g.StepInBackground(ctx, func() error {
+		isCompleted = op.Params.Destination == g.State().Partner() || op.Params.Destination == g.NodeName()
+		return g.RepairLeaseRecord(ctx)
+	})
+	return isCompleted, err
 }

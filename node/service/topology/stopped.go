@@ -24,11 +24,13 @@ func needsSeed(now state.State) bool {
 // resyncStoppedGuest resyncs a stopped guest's replica. It gives way to any command for the guest.
 func resyncStoppedGuest(ctx context.Context, g *guest.Guest) error {
 	var resync func() error
-	g.LockStep()
-	if isAtRest(g.State()) && !g.IsInUse(operation.Disks) {
-		resync = g.BeginBackgroundResync(ctx, func() error { return markSettled(g) })
-	}
-	if g.UnlockStep(); resync == nil {
+	_ = g.Step(func() error {
+		if isAtRest(g.State()) && !g.Activity().Uses(operation.Disks) {
+			resync = g.BeginBackgroundResync(ctx, func() error { return markSettled(g) })
+		}
+		return nil
+	})
+	if resync == nil {
 		return nil
 	}
 	if err := resync(); err != nil {

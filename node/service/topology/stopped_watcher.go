@@ -158,7 +158,7 @@ func (w *stoppedWatcher) start(ctx context.Context, s *stoppedWatch, work func(c
 func (w *stoppedWatcher) check(ctx context.Context, s *stoppedWatch) error {
 	g := s.guest
 	status, err := w.core.GuestStatus(ctx, g.ID)
-	if err != nil || len(status.Guests) == 0 || g.IsInUse(operation.All) {
+	if err != nil || len(status.Guests) == 0 || g.Activity().Uses(operation.All) {
 		return err
 	}
 	record := status.Guests[0]
@@ -187,14 +187,12 @@ func (w *stoppedWatcher) check(ctx context.Context, s *stoppedWatch) error {
 		s.retryAt = time.Now().Add(5 * stoppedCheckInterval)
 		return nil
 	}
-	if !g.TryLockStep() {
-		return nil
-	}
-	defer g.UnlockStep()
-	if now := g.State(); isAtRest(now) && now.Record().Version == s.seen.version && !g.IsInUse(operation.All) {
-		g.OutdatePeerReplicaAsync(w.core)
-		w.Journal.RecordThrottled(events.Info, "replica-outdated", g.Name(), fmt.Sprintf("the replica of %s needs a resync, because %s", g.Name(), reason))
-	}
+	g.TryStep(func() {
+		if now := g.State(); isAtRest(now) && now.Record().Version == s.seen.version && !g.Activity().Uses(operation.All) {
+			g.OutdatePeerReplicaAsync(w.core)
+			w.Journal.RecordThrottled(events.Info, "replica-outdated", g.Name(), fmt.Sprintf("the replica of %s needs a resync, because %s", g.Name(), reason))
+		}
+	})
 	return nil
 }
 
