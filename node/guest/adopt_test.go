@@ -24,10 +24,9 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 		if g.State().Protector() == nil {
 			t.Fatal("the adopted guest has no protector to serve its mirrors")
 		}
-		g.markProbed = func() {}
 		role, yield := context.WithCancelCause(t.Context())
 		yield(errYielded)
-		g.supervise(role, m)
+		g.supervisor.supervise(role, m, lastStart{})
 		if g.State().Protector() != nil {
 			t.Error("the protector outlived its machine")
 		}
@@ -41,7 +40,7 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := g.adoptInterruptedResume(t.Context(), client, status, string(vm.StateRunning)); err == nil {
+		if _, err := g.adopter.adoptInterruptedResume(t.Context(), client, status, string(vm.StateRunning)); err == nil {
 			t.Fatal("adopting the interrupted resume succeeded, want an error")
 		}
 		again, err := guard.Attach(t.Context(), client.LaunchConfig().ConfigPath) // adoption closed the test's client
@@ -63,7 +62,7 @@ func TestThawedGuestHasItsNewDeadline(t *testing.T) {
 	defer func() { _ = client.KillQEMUDirectly() }()
 	statetest.SetState(g, func(s *statetest.StateFields) { s.Deadline = guard.NoLeaseDeadline })
 	status := guard.Status{Epoch: 3, Frozen: true, Deadline: 1}
-	if err := g.thaw(t.Context(), client, &status); err != nil || status.Deadline != guard.NoLeaseDeadline {
+	if err := g.adopter.thaw(t.Context(), client, &status); err != nil || status.Deadline != guard.NoLeaseDeadline {
 		t.Errorf("the guard's deadline counts as %d (error: %v)", status.Deadline, err)
 	}
 }

@@ -14,7 +14,7 @@ func TestStoppedArrivalKeepsOnlyACommittedReboot(t *testing.T) {
 		err := g.UpdateRecord(func(r *records.Guest) {
 			r.Operations = operation.List{{Kind: operation.Reboot, Committed: isCommitted}}
 		})
-		err = errors.Join(err, g.dropCancelledReboot())
+		err = errors.Join(err, dropCancelledReboot(g.Guest.Guest))
 		if err != nil || (len(g.OwnedOperations()) == 1) != isCommitted {
 			t.Errorf("committed %t: %v, %v", isCommitted, g.OwnedOperations(), err)
 		}

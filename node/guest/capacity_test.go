@@ -23,7 +23,7 @@ func TestIsInSync(t *testing.T) {
 	own := newTestGuest(t, "a")
 	for _, phase := range []state.ReplicationPhase{state.Unreplicated, state.Resync, state.Outdated, state.Synced} {
 		statetest.SetState(own, func(s *statetest.StateFields) { s.Phase = phase })
-		if inSync := own.IsReplicaInSync(t.Context()); inSync != (phase == state.Synced) {
+		if inSync := own.Lease.IsReplicaInSync(t.Context()); inSync != (phase == state.Synced) {
 			t.Errorf("%s: %t", phase, inSync)
 		}
 	}
@@ -51,7 +51,7 @@ func TestIsInSync(t *testing.T) {
 	}
 	want := func(step string, inSync bool) {
 		t.Helper()
-		if got := g.IsReplicaInSync(t.Context()); got != inSync {
+		if got := g.Lease.IsReplicaInSync(t.Context()); got != inSync {
 			t.Errorf("%s: whole %t", step, got)
 		}
 	}

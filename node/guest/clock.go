@@ -20,12 +20,13 @@ const queryTimeout = time.Second
 
 // newClockSyncer returns the clock syncer for a running guest, or nil if the guest has no guest
 // agent port.
-func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
+func (sv *supervisor) newClockSyncer(m *state.Machine, attempt *scheduler.AttemptGuestStart) *clock.GuestClockSyncer {
+	g := sv.guest
 	if on := g.Spec().GuestAgent; on != nil && !*on {
 		return nil
 	}
-	record := g.host.Journal.Record
-	resumed := m.RestoredFromSnapshot || !m.StartedByPreviousAgent && g.attempt != nil && g.attempt.Method == scheduler.Resume
+	record := sv.journal.Record
+	resumed := m.RestoredFromSnapshot || (!m.StartedByPreviousAgent && attempt != nil && attempt.Method == scheduler.Resume)
 	syncer := clock.NewGuestClockSyncer(clock.Config{
 		Dial: func(ctx context.Context) (clock.GuestAgent, error) {
 			client, err := qga.Dial(ctx, g.Layout.GuestAgentSocket())
@@ -66,7 +67,7 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 		OnUnexplainedLag: func(behind time.Duration) {
 			text := fmt.Sprintf("the clock of %s stays %.1f s behind that of node %s, "+
 				"because vmctl adds only the time that the guest is known to have lost. Check NTP on the host and in the guest",
-				g.Name(), behind.Seconds(), g.host.Name)
+				g.Name(), behind.Seconds(), g.NodeName())
 			record(events.Warning, "clock-behind", g.Name(), text)
 		},
 		OnPoll: func(ctx context.Context, agent clock.GuestAgent) {
@@ -76,7 +77,7 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 			}
 		},
 		Resumed:      resumed,
-		InheritedLag: g.inheritedClockLag(m),
+		InheritedLag: sv.inheritedClockLag(m),
 		Now:          time.Now,
 	})
 	if !m.ResumedStateCapturedAt.IsZero() {
@@ -86,11 +87,11 @@ func (g *Guest) newClockSyncer(m *state.Machine) *clock.GuestClockSyncer {
 }
 
 // inheritedClockLag returns how much lost time a previous agent may have left uncorrected.
-func (g *Guest) inheritedClockLag(m *state.Machine) time.Duration {
+func (sv *supervisor) inheritedClockLag(m *state.Machine) time.Duration {
 	switch {
 	case !m.StartedByPreviousAgent:
 		return 0
-	case g.Spec().Protection.ResumesOnFailover():
+	case sv.guest.Spec().Protection.ResumesOnFailover():
 		return clock.MaxUncorrectedLag
 	}
 	return time.Second
@@ -98,7 +99,7 @@ func (g *Guest) inheritedClockLag(m *state.Machine) time.Duration {
 
 // syncClock compensates the guest's clock for every pause of the running QEMU process, whatever the
 // cause.
-func (g *Guest) syncClock(ctx context.Context, m *state.Machine) {
+func (sv *supervisor) syncClock(ctx context.Context, m *state.Machine) {
 	if m.GuestClockSyncer == nil {
 		return
 	}

@@ -15,7 +15,8 @@ import (
 )
 
 // newConnectionWatch returns a tracker for the TCP connections of a running guest.
-func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.ConnTracker {
+func (sv *supervisor) newConnectionWatch(m *state.Machine, resumed bool) *network.ConnTracker {
+	g := sv.guest
 	spec := g.Spec()
 	config := network.ConnTrackerConfig{Log: g.Log, VLANs: map[string]int{}}
 	for i, n := range spec.NICs {
@@ -26,10 +27,10 @@ func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.Conn
 		config.Resumed = &network.ResumedGuestConfig{
 			Connections: m.ResumedConnections, OutputBuffered: m.OutputWasBuffered, Capture: m.ResumedCapture,
 			WaitRunning:      func(ctx context.Context) error { return awaitRunning(ctx, m) },
-			ConfirmOwnership: func(ctx context.Context) error { return g.Primary.Output.ConfirmOwnership(ctx, m) },
+			ConfirmOwnership: func(ctx context.Context) error { return sv.primary.Output.ConfirmOwnership(ctx, m) },
 			OnReset: func(number int) {
 				text := fmt.Sprintf("reset %d TCP connections of %s that could not continue from its last checkpoint", number, g.Name())
-				g.host.Journal.Record(events.Info, "connections-ended", g.Name(), text)
+				sv.journal.Record(events.Info, "connections-ended", g.Name(), text)
 			},
 		}
 	}
@@ -38,7 +39,8 @@ func (g *Guest) newConnectionWatch(m *state.Machine, resumed bool) *network.Conn
 
 // watchConnections tracks the TCP connections of a guest that may be resumed on the partner. It also
 // resets the connections that broke when the guest was resumed here.
-func (g *Guest) watchConnections(ctx context.Context, m *state.Machine) {
+func (sv *supervisor) watchConnections(ctx context.Context, m *state.Machine) {
+	g := sv.guest
 	resumable := func(s *state.State) bool { return s.Record().Spec.Protection.ResumesOnFailover() }
 	for nics := m.Spec().NICs; g.Await(ctx, resumable) == nil && ctx.Err() == nil; {
 		stop := task.Start(ctx, m.Connections.Load().Run)
@@ -47,7 +49,7 @@ func (g *Guest) watchConnections(ctx context.Context, m *state.Machine) {
 		})
 		stop()
 		nics = g.Spec().NICs
-		m.Connections.Store(g.newConnectionWatch(m, false))
+		m.Connections.Store(sv.newConnectionWatch(m, false))
 	}
 }
 

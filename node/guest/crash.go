@@ -27,14 +27,12 @@ const rollbackTimeout = time.Hour
 // on the restored state. The guest then boots instead of being rolled back again.
 const crashLoopWindow = 10 * time.Minute
 
-// crashHandler groups the methods that handle a guest crash.
-type crashHandler struct{ *Guest }
-
 // rollBack resumes a crashed guest from its last checkpoint or snapshot, if its restart policy asks
 // for that. It returns "checkpoint" or "snapshot" accordingly, or "" if the policy is to boot.
 // After an error, such as a second crash within crashLoopWindow, the caller boots the guest.
 // lastAlive is the last sign of life of a hung guest, and zero if the guest did not hang.
-func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from string, err error) {
+func (eh *exitHandler) rollBack(ctx context.Context, lastAlive time.Time) (from string, err error) {
+	g := eh.guest
 	record := g.State().Record()
 	switch record.Spec.Restart.OnCrash {
 	case specs.OnCrashResumeCheckpoint:
@@ -55,10 +53,10 @@ func (g crashHandler) rollBack(ctx context.Context, lastAlive time.Time) (from s
 		return from, err
 	}
 	if from == "checkpoint" {
-		err = g.resumeOnPartner(ctx, record.OwnProtection())
+		err = eh.resumeOnPartner(ctx, record.OwnProtection())
 	} else {
 		g.DelayStartUntil(now.Add(rollbackTimeout))
-		g.host.Agent.RestoreLatestSnapshot(g.ID, lastAlive)
+		eh.agent.RestoreLatestSnapshot(g.ID, lastAlive)
 	}
 	if err != nil {
 		return from, errors.Join(err, g.UpdateRecord(func(r *records.Guest) { r.RolledBackAt = record.RolledBackAt }))
@@ -73,19 +71,19 @@ func isCrashLoop(lastRollback *time.Time, now time.Time) bool {
 }
 
 // resumeOnPartner transfers ownership to the partner, which resumes the guest from its last checkpoint.
-func (g crashHandler) resumeOnPartner(ctx context.Context, protection specs.Protection) error {
+func (eh *exitHandler) resumeOnPartner(ctx context.Context, protection specs.Protection) error {
 	if !protection.ResumesOnFailover() {
 		return errors.New("it has no checkpoint, because its protection is " + protection.Level)
 	}
-	if err := g.host.Peers.CheckAcceptsGuests(g.Primary.ReplicaNode()); err != nil {
+	if err := eh.peers.CheckAcceptsGuests(eh.peers.PartnerOf(eh.guest.ID)); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, crashSwitchoverTimeout)
 	defer cancel()
-	if err := g.host.Peers.SyncWith(ctx, g.Primary.ReplicaNode()); err != nil { // the partner needs the time of this rollback to detect a crash loop
+	if err := eh.peers.SyncWith(ctx, eh.peers.PartnerOf(eh.guest.ID)); err != nil { // the partner needs the time of this rollback to detect a crash loop
 		return err
 	}
-	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
+	return eh.lease.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} })
 }
 
 // hangCheckInterval is the time between checks for signs of life.
@@ -124,7 +122,8 @@ func (s *hangDetector) observe(now time.Time, agent clock.GuestAgentStatus, sign
 
 // watchForHang stops a hung guest if hang detection is configured, so that the restart policy
 // applies.
-func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
+func (eh *exitHandler) watchForHang(ctx context.Context, m *state.Machine) {
+	g := eh.guest
 	if m.GuestClockSyncer == nil {
 		return
 	}
@@ -155,7 +154,7 @@ func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
 		}
 		name := g.Name()
 		text := fmt.Sprintf("%s has hung: for %.0f s its agent has not answered, and it has not used its disks", name, silentFor.Seconds())
-		g.host.Journal.Record(events.Alarm, "guest-silent", name, text)
+		eh.journal.Record(events.Alarm, "guest-silent", name, text)
 		m.LastAlive = detector.lastAlive
 		if err := m.KillWithExitReason(ctx, vm.ExitGuestHung); err != nil {
 			g.Log.Warn("cannot stop a guest that has hung", "error", err)
@@ -164,9 +163,10 @@ func watchForHang(ctx context.Context, g *Guest, m *state.Machine) {
 }
 
 // handlePanic stops a guest after a kernel panic, unless its restart policy is never.
-func (g crashHandler) handlePanic(ctx context.Context, m *state.Machine) {
+func (eh *exitHandler) handlePanic(ctx context.Context, m *state.Machine) {
+	g := eh.guest
 	name := g.Name()
-	g.host.Journal.Record(events.Alarm, "guest-panicked", name, fmt.Sprintf("the kernel of %s crashed (panic); see `vmctl vm logs %s`", name, name))
+	eh.journal.Record(events.Alarm, "guest-panicked", name, fmt.Sprintf("the kernel of %s crashed (panic); see `vmctl vm logs %s`", name, name))
 	if g.Spec().Restart.Policy == specs.RestartNever {
 		return // leave the guest for inspection
 	}

@@ -17,7 +17,8 @@ const (
 )
 
 // reportCrashLoop raises the alarm if the restart that has just been scheduled is one too many.
-func (g *Guest) reportCrashLoop(exit vm.Exit) {
+func (eh *exitHandler) reportCrashLoop(exit vm.Exit) {
+	g := eh.guest
 	policy := g.Spec().Restart
 	restarts := vm.RecentRestarts(policy, g.State().RestartTimes(), time.Now())
 	if restarts <= restartsBeforeAlarm {
@@ -27,12 +28,12 @@ func (g *Guest) reportCrashLoop(exit vm.Exit) {
 	text := fmt.Sprintf("%s has stopped %d times within %v (%s), and is restarted at growing intervals. See `vmctl vm logs %[1]s`",
 		g.Name(), restarts, policy.Window(), exit.Reason)
 	g.MarkFailed(text)
-	g.host.Alarms.RaiseOrClear(alarmCrashLoop, g.Name(), true, text)
+	eh.alarms.RaiseOrClear(alarmCrashLoop, g.Name(), true, text)
 }
 
 // endCrashLoopOnceStable clears the alarm unless ctx, which lasts as long as QEMU, ends first.
-func (g *Guest) endCrashLoopOnceStable(ctx context.Context) {
+func (eh *exitHandler) endCrashLoopOnceStable(ctx context.Context) {
 	if wait.Sleep(ctx, crashLoopWindow) {
-		g.host.Alarms.RaiseOrClear(alarmCrashLoop, g.Name(), false, "")
+		eh.alarms.RaiseOrClear(alarmCrashLoop, eh.guest.Name(), false, "")
 	}
 }

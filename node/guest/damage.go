@@ -6,8 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sync"
+	"time"
 
 	"vmctl/node/pool"
+	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
@@ -16,30 +19,49 @@ import (
 // A change of a stopped guest's image is either the user's edit, which the replica must follow, or damage, from which the
 // replica must be spared.
 
-// ImageDamage describes the first damaged image of a stopped, protected guest, and returns "" for any other guest. After an error,
-// neither the images nor the replica may prevail, because a change could be either an edit or damage.
-func (g *Guest) ImageDamage(ctx context.Context) (string, error) {
-	return g.damageOf(ctx, g.Spec().LocalDisks())
+// Images examines the disk images of a guest on this node.
+type Images struct {
+	guest       *state.Guest
+	lease       leaseClient
+	runner      diskInspector
+	pools       *pool.Manager
+	host        *vm.Host
+	diskTimeout time.Duration
+
+	intactImages sync.Map // by disk, the change token of the last qcow2 image that checkMetadata has passed
 }
 
-func (g *Guest) damageOf(ctx context.Context, disks []specs.Disk) (string, error) {
+// diskInspector reads images within a guest's sandbox. *run.Runner implements it.
+type diskInspector interface {
+	InspectDisk(ctx context.Context, g *state.Guest, d specs.Disk) (disk.Info, error)
+	CheckDiskBackingFilesAllowed(g *state.Guest, d specs.Disk) error
+}
+
+// ImageDamage describes the first damaged image of a stopped, protected guest, and returns "" for any other guest. After an error,
+// neither the images nor the replica may prevail, because a change could be either an edit or damage.
+func (im *Images) ImageDamage(ctx context.Context) (string, error) {
+	return im.damageOf(ctx, im.guest.Spec().LocalDisks())
+}
+
+func (im *Images) damageOf(ctx context.Context, disks []specs.Disk) (string, error) {
+	g := im.guest
 	if now := g.State(); now.IsRunning() || now.PendingFailover() != nil || now.PendingRestore() != nil || !g.HasConfiguredProtection() {
 		return "", nil
 	}
-	if failure := g.State().LocalState().DiskFailure; failure != "" && g.isReplicaEligible(ctx) {
+	if failure := g.State().LocalState().DiskFailure; failure != "" && im.lease.isReplicaEligible(ctx) {
 		return failure, nil
 	}
 	g.StoreReplicatedSizes(ctx)
 	for _, d := range disks {
-		err := g.checkLength(ctx, d, 0) // an image grows to its spec's size only at the next start
-		if token, _ := g.intactImages.Load(d.Name); err == nil && (token == suspect || !g.Ledger().IsUndisturbed(d.Name)) {
-			err = g.checkMetadata(ctx, d)
+		err := im.checkLength(ctx, d, 0) // an image grows to its spec's size only at the next start
+		if token, _ := im.intactImages.Load(d.Name); err == nil && (token == suspect || !g.Ledger().IsUndisturbed(d.Name)) {
+			err = im.checkMetadata(ctx, d)
 		}
 		switch {
 		case ctx.Err() != nil:
 			return "", context.Cause(ctx)
 		case errors.Is(err, disk.ErrDamaged) || disk.IsStorageFailure(err):
-			return cmp.Or(g.unreachableDisk(ctx, d), fmt.Sprintf("disk %s: %v", d.Name, err)), nil
+			return cmp.Or(im.unreachableDisk(ctx, d), fmt.Sprintf("disk %s: %v", d.Name, err)), nil
 		case err != nil:
 			return "", fmt.Errorf("examine disk %s: %w", d.Name, err)
 		}
@@ -49,91 +71,93 @@ func (g *Guest) damageOf(ctx context.Context, disks []specs.Disk) (string, error
 
 // unreachableDisk describes the first of the disks whose storage is locked or away, or returns "". Its image is probably
 // intact, so nobody must be told to give it up.
-func (g *Guest) unreachableDisk(ctx context.Context, disks ...specs.Disk) string {
+func (im *Images) unreachableDisk(ctx context.Context, disks ...specs.Disk) string {
 	for _, d := range disks {
-		if problem := g.host.Pools.Unreachable(ctx, g.DiskFile(d).Path); problem != "" {
+		if problem := im.pools.Unreachable(ctx, im.guest.DiskFile(d).Path); problem != "" {
 			return fmt.Sprintf("disk %s: %s; unlock, mount or repair that storage", d.Name, problem)
 		}
 	}
 	return ""
 }
 
-// suspect stands in Guest.intactImages for an image that must be checked although nothing has written to it.
+// suspect stands in Images.intactImages for an image that must be checked although nothing has written to it.
 const suspect = "suspect"
 
 // SuspectImages follows a failure to open the guest's images. A drive can damage them without changing their fingerprints.
-func (g *Guest) SuspectImages() {
-	for _, d := range g.Spec().LocalDisks() {
-		g.intactImages.Store(d.Name, suspect)
+func (im *Images) SuspectImages() {
+	for _, d := range im.guest.Spec().LocalDisks() {
+		im.intactImages.Store(d.Name, suspect)
 	}
 }
 
 // RefuseIfInternalSnapshots fails if a disk's image holds more than a copy of its content would.
-func (g *Guest) RefuseIfInternalSnapshots(ctx context.Context, attempt string, d specs.Disk) error {
+func (im *Images) RefuseIfInternalSnapshots(ctx context.Context, attempt string, d specs.Disk) error {
+	g := im.guest
 	if g.DiskFile(d).Format != specs.FormatQcow2 {
 		return nil
 	}
-	info, err := g.host.runner.InspectDisk(ctx, g.Guest, d)
+	info, err := im.runner.InspectDisk(ctx, g, d)
 	if !info.HasSnapshots {
 		return err
 	}
-	return refuse(g.Guest, attempt, "%s has internal snapshots, which the copy would lack", g.DiskFile(d).Path).
+	return refuse(g, attempt, "%s has internal snapshots, which the copy would lack", g.DiskFile(d).Path).
 		WithHint("Save them with `qemu-img convert -l`, and repeat the command with --force.")
 }
 
 // DamagedImage applies while the replica of a stopped guest may be its only intact copy.
 func DamagedImage(ctx context.Context, g *Guest, attempt string) error {
-	return g.RefuseIfDamaged(ctx, attempt, g.Spec().LocalDisks())
+	return g.Images.RefuseIfDamaged(ctx, attempt, g.Spec().LocalDisks())
 }
 
 // RefuseIfDamaged is like DamagedImage for some of the guest's disks.
-func (g *Guest) RefuseIfDamaged(ctx context.Context, attempt string, disks []specs.Disk) error {
-	damage, err := g.damageOf(ctx, disks)
+func (im *Images) RefuseIfDamaged(ctx context.Context, attempt string, disks []specs.Disk) error {
+	g := im.guest
+	damage, err := im.damageOf(ctx, disks)
 	if damage == "" {
 		return err
 	}
-	if unreachable := g.unreachableDisk(ctx, disks...); unreachable != "" {
-		refusal := refuse(g.Guest, attempt, "node %s cannot reach %s", g.NodeName(), unreachable)
-		if !g.isReplicaEligible(ctx) {
+	if unreachable := im.unreachableDisk(ctx, disks...); unreachable != "" {
+		refusal := refuse(g, attempt, "node %s cannot reach %s", g.NodeName(), unreachable)
+		if !im.lease.isReplicaEligible(ctx) {
 			return refusal
 		}
 		return refusal.WithHint("Or move the guest to its replica with `vmctl migrate %s`.", g.Name())
 	}
-	refusal := refuse(g.Guest, attempt, "an image is not intact on node %s: %s", g.NodeName(), damage)
-	if !g.isReplicaEligible(ctx) {
+	refusal := refuse(g, attempt, "an image is not intact on node %s: %s", g.NodeName(), damage)
+	if !im.lease.isReplicaEligible(ctx) {
 		return refusal.WithHint("Repair that image, or restore a snapshot or a backup. To use it as it is, run `vmctl vm set %s --protection none`.", g.Name())
 	}
 	return refusal.WithHint("Repair that image, or move the guest to its replica with `vmctl migrate %s`.", g.Name())
 }
 
 // checkIntact returns an error unless the disk can be read and is not cut short. Unlike for a failover, any error counts.
-func (g *Guest) checkIntact(ctx context.Context, d specs.Disk) error {
+func (im *Images) checkIntact(ctx context.Context, d specs.Disk) error {
 	minSize := int64(1)
 	if d.IsFirmwareOrTPM() {
 		minSize = 0
-	} else if g.DiskFile(d).Format == specs.FormatRaw {
+	} else if im.guest.DiskFile(d).Format == specs.FormatRaw {
 		minSize = max(minSize, int64(d.Size))
 	}
-	if err := g.checkLength(ctx, d, minSize); err != nil {
+	if err := im.checkLength(ctx, d, minSize); err != nil {
 		return err
 	}
-	probeCtx, cancel := context.WithTimeout(ctx, g.diskTimeout())
+	probeCtx, cancel := context.WithTimeout(ctx, im.diskTimeout)
 	defer cancel()
-	if err := disk.ProbeImage(probeCtx, g.DiskFile(d).Path, false); err != nil {
+	if err := disk.ProbeImage(probeCtx, im.guest.DiskFile(d).Path, false); err != nil {
 		return err
 	}
-	return g.checkMetadata(ctx, d)
+	return im.checkMetadata(ctx, d)
 }
 
 // checkLength fails unless an image file has minSize and, if it is raw, the size of its last resync.
-func (g *Guest) checkLength(ctx context.Context, d specs.Disk, minSize int64) error {
-	ctx, cancel := context.WithTimeout(ctx, g.diskTimeout())
+func (im *Images) checkLength(ctx context.Context, d specs.Disk, minSize int64) error {
+	ctx, cancel := context.WithTimeout(ctx, im.diskTimeout)
 	defer cancel()
-	file := g.DiskFile(d)
+	file := im.guest.DiskFile(d)
 	stat := func() (os.FileInfo, error) { return os.Stat(file.Path) }
 	info, err := disk.WithinDeadline(ctx, file.Path, stat)
 	if err != nil && disk.IsThinVolume(file.Path) {
-		g.host.Pools.ProblemAt(ctx, file.Path) // activates the volume after a reboot
+		im.pools.ProblemAt(ctx, file.Path) // activates the volume after a reboot
 		info, err = disk.WithinDeadline(ctx, file.Path, stat)
 	}
 	if err != nil || !info.Mode().IsRegular() {
@@ -141,7 +165,7 @@ func (g *Guest) checkLength(ctx context.Context, d specs.Disk, minSize int64) er
 	}
 	if file.Format == specs.FormatRaw {
 		const padding = 511 // QEMU rounds a file up to whole sectors
-		minSize = max(minSize, g.ReplicatedSize(d)-padding)
+		minSize = max(minSize, im.guest.ReplicatedSize(d)-padding)
 	}
 	if info.Size() < minSize {
 		return fmt.Errorf("%w: %s is cut short at %d bytes", disk.ErrDamaged, file.Path, info.Size())
@@ -150,25 +174,26 @@ func (g *Guest) checkLength(ctx context.Context, d specs.Disk, minSize int64) er
 }
 
 // checkMetadata reads all tables of a qcow2 image, unless it has found the same content intact before.
-func (g *Guest) checkMetadata(ctx context.Context, d specs.Disk) error {
+func (im *Images) checkMetadata(ctx context.Context, d specs.Disk) error {
+	g := im.guest
 	file := g.DiskFile(d)
 	if file.Format != specs.FormatQcow2 {
 		return nil
 	}
-	if err := g.host.runner.CheckDiskBackingFilesAllowed(g.Guest, d); err != nil {
+	if err := im.runner.CheckDiskBackingFilesAllowed(g, d); err != nil {
 		return err
 	}
 	if path := g.ShortenedReferencedFile(d); path != "" {
 		return fmt.Errorf("%w: %s is cut short", disk.ErrDamaged, path)
 	}
 	token := g.DiskFileChangeToken(d)
-	if intact, _ := g.intactImages.Load(d.Name); token != "" && intact == token {
+	if intact, _ := im.intactImages.Load(d.Name); token != "" && intact == token {
 		return nil
 	}
 	used, _ := disk.AllocatedBytes(file.Path) // a spec need not have a size
-	err := vm.QEMUImgFor(g.host.Host, g.Layout).CheckQcow2(ctx, file.Path, max(used, int64(d.Size)))
+	err := vm.QEMUImgFor(*im.host, g.Layout).CheckQcow2(ctx, file.Path, max(used, int64(d.Size)))
 	if err == nil {
-		g.intactImages.Store(d.Name, token)
+		im.intactImages.Store(d.Name, token)
 	}
 	return err
 }
@@ -177,7 +202,7 @@ func (g *Guest) checkMetadata(ctx context.Context, d specs.Disk) error {
 // edit, and so overwrite an in-sync replica.
 func CopiedByMove(move pool.Move) Conflict {
 	return func(ctx context.Context, g *Guest, attempt string) error {
-		if !g.IsOwner() || !g.HasConfiguredProtection() || g.State().PendingFailover() != nil || !g.isReplicaEligible(ctx) {
+		if !g.IsOwner() || !g.HasConfiguredProtection() || g.State().PendingFailover() != nil || !g.Lease.isReplicaEligible(ctx) {
 			return nil
 		}
 		for _, d := range g.Spec().LocalDisks() {
@@ -198,7 +223,7 @@ func StreamedDuringMove(move pool.Move) Conflict {
 			return refuse(g.Guest, attempt, "its disks are still being streamed from a backup").
 				WithHint("Keep the original pool at %s until they are complete, or remove the guest.", move.From)
 		}
-		ctx, cancel := context.WithTimeout(ctx, g.diskTimeout())
+		ctx, cancel := context.WithTimeout(ctx, g.Images.diskTimeout)
 		defer cancel()
 		for _, d := range g.Spec().LocalDisks() {
 			file := g.DiskFile(d)
@@ -217,4 +242,26 @@ func StreamedDuringMove(move pool.Move) Conflict {
 		}
 		return nil
 	}
+}
+
+// probeDisks describes the first disk whose storage has failed, or returns "".
+func (im *Images) probeDisks(ctx context.Context) string {
+	g := im.guest
+	probeCtx, cancel := context.WithTimeout(ctx, im.diskTimeout)
+	defer cancel()
+	for _, d := range g.Spec().LocalDisks() {
+		if path := g.DiskFile(d).Path; disk.IsThinVolume(path) {
+			im.pools.ProblemAt(probeCtx, path) // activates the volume after a reboot
+		}
+		if err := disk.ProbeImage(probeCtx, g.DiskFile(d).Path, false); disk.IsStorageFailure(err) && ctx.Err() == nil {
+			return cmp.Or(im.unreachableDisk(ctx, d), err.Error())
+		}
+	}
+	return ""
+}
+
+// InspectDisk returns the image information of one of the guest's disks. It fails if the image refers
+// to a file that the guest's sandbox hides.
+func (im *Images) InspectDisk(ctx context.Context, d specs.Disk) (disk.Info, error) {
+	return im.runner.InspectDisk(ctx, im.guest, d)
 }

@@ -17,7 +17,7 @@ func TestLockedDiskIsNotCalledDamaged(t *testing.T) {
 	statetest.SetState(g, func(s *statetest.StateFields) {
 		s.Record.Spec.Disks = []specs.Disk{{Name: "d", Path: dir + "/d.raw", Format: specs.FormatRaw}}
 	})
-	for _, err := range []error{DamagedImage(t.Context(), g.Guest, "copy"), g.failOverIfDiskUnusable(t.Context())} {
+	for _, err := range []error{DamagedImage(t.Context(), g.Guest, "copy"), g.diskFailover.failOverIfDiskUnusable(t.Context())} {
 		if text := fmt.Sprint(err); !strings.Contains(text, "is locked") || !strings.Contains(text, "unlock") || strings.Contains(text, "--protection") {
 			t.Error(err)
 		}

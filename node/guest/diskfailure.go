@@ -12,6 +12,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/events"
+	"vmctl/node/pool"
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/disk"
@@ -43,10 +44,58 @@ const (
 	diskFailoverTimeout = 10 * time.Second
 )
 
+// diskFailover hands a guest to its partner when a local disk has failed or is full.
+type diskFailover struct {
+	guest       *state.Guest
+	lease       replicaLease
+	images      diskProber
+	primary     replicaProber
+	bounces     *bounceLimiter
+	peers       failoverPeers
+	pools       *pool.Manager
+	journal     *events.Journal
+	alarms      *events.Alarms
+	diskTimeout time.Duration
+}
+
+// replicaLease is what a diskFailover needs of *LeaseRecord.
+type replicaLease interface {
+	leaseClient
+	IsReplicaInSync(ctx context.Context) bool
+}
+
+// diskProber is what a diskFailover needs of *Images.
+type diskProber interface {
+	damageFinder
+	probeDisks(ctx context.Context) string
+	unreachableDisk(ctx context.Context, disks ...specs.Disk) string
+}
+
+// replicaProber is what a diskFailover needs of *replication.Primary.
+type replicaProber interface {
+	flushProber
+	CheckReplicaWorks(ctx context.Context) error
+}
+
+// flushProber is what a diskWatcher needs of *replication.Primary.
+type flushProber interface {
+	FindFailedFlush(ctx context.Context, m *state.Machine) (failure string, _ error)
+}
+
+// failoverPeers is what a diskFailover needs of Peers.
+type failoverPeers interface {
+	partnerInfo
+	CheckAcceptsGuests(node string) error
+}
+
 // diskWatcher detects the failure of a running guest's disk.
 type diskWatcher struct {
-	*Guest
-	machine *state.Machine
+	guest       *state.Guest
+	failover    *diskFailover
+	primary     flushProber
+	alarms      *events.Alarms
+	diskTimeout time.Duration
+	machine     *state.Machine
 
 	stalls    vm.IOStallDetector
 	discards  vm.IOStallDetector // of this agent, which frees the space of a mirrored disk for QEMU
@@ -62,9 +111,11 @@ type diskWatcher struct {
 
 // newDiskWatcher must be called before replication starts. An adopted guest may already be paused by
 // a disk error, and replication would begin by marking its replica outdated.
-func (g *Guest) newDiskWatcher(ctx context.Context, m *state.Machine) *diskWatcher {
-	w := &diskWatcher{Guest: g, machine: m, resolved: map[string]string{}, mustQuery: m.StartedByPreviousAgent}
-	w.shared = &sharedStorageWatcher{Guest: g, machine: m}
+func (df *diskFailover) newDiskWatcher(ctx context.Context, m *state.Machine, shared *sharedStorageWatcher) *diskWatcher {
+	w := &diskWatcher{
+		guest: df.guest, failover: df, primary: df.primary, alarms: df.alarms, diskTimeout: df.diskTimeout,
+		machine: m, shared: shared, resolved: map[string]string{}, mustQuery: m.StartedByPreviousAgent,
+	}
 	if w.mustQuery {
 		w.assess(ctx, time.Now())
 	}
@@ -78,7 +129,7 @@ func (w *diskWatcher) run(ctx context.Context) {
 	ticker := time.NewTicker(diskCheckInterval)
 	defer ticker.Stop()
 	defer w.shared.pauses.Wait()
-	defer func() { w.host.Alarms.RaiseOrClear(alarmSharedStorage, w.Name(), false, "") }()
+	defer func() { w.alarms.RaiseOrClear(alarmSharedStorage, w.guest.Name(), false, "") }()
 	for {
 		select {
 		case event, open := <-qemuEvents:
@@ -93,9 +144,9 @@ func (w *diskWatcher) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		failure, name := w.assess(ctx, time.Now()), w.Name()
-		if lost := w.State().DiskHealth().SharedLost; lost == "" {
-			w.host.Alarms.RaiseOrClear(alarmSharedStorage, name, false, "")
+		failure, name := w.assess(ctx, time.Now()), w.guest.Name()
+		if lost := w.guest.State().DiskHealth().SharedLost; lost == "" {
+			w.alarms.RaiseOrClear(alarmSharedStorage, name, false, "")
 		} else if len(qemuEvents) == 0 && w.shared.recover(ctx, lost, !w.pausedAt.IsZero()) {
 			return
 		}
@@ -103,12 +154,12 @@ func (w *diskWatcher) run(ctx context.Context) {
 			w.forgetFailure(ctx)
 			continue
 		}
-		err := w.failOverForDisk(ctx, failure, true)
+		err := w.failover.failOverForDisk(ctx, failure, true)
 		if err == nil || ctx.Err() != nil {
 			return
 		}
 		text := fmt.Sprintf("a disk of %s has failed on this node: %s. The guest cannot fail over, because %s", name, failure, events.JoinLines(err.Error()))
-		w.host.Alarms.RaiseOrClear(alarmDiskFailed, name, true, text)
+		w.alarms.RaiseOrClear(alarmDiskFailed, name, true, text)
 	}
 }
 
@@ -120,7 +171,7 @@ func (w *diskWatcher) isAffectedBy(event vm.Event) bool {
 func (w *diskWatcher) handle(event vm.Event) {
 	switch {
 	case event.Kind == vm.EventDiskError:
-		w.lastError, w.errorAt, w.onShared = event.DiskError.String(), time.Now(), vm.IsSharedNode(w.Spec(), event.DiskError.Node)
+		w.lastError, w.errorAt, w.onShared = event.DiskError.String(), time.Now(), vm.IsSharedNode(w.guest.Spec(), event.DiskError.Node)
 	case event.Kind == vm.EventRunState && event.State == vm.StateIOError:
 		w.pausedAt = time.Now()
 	case event.Kind == vm.EventRunState && event.State == vm.StateRunning:
@@ -143,7 +194,7 @@ func (w *diskWatcher) queryPause(ctx context.Context, now time.Time) {
 	}
 	if w.pausedAt = now; !noSpace {
 		w.errorAt = now
-		w.onShared = w.Spec().HasSharedDisks() && w.State().LocalState().DiskFailure == "" // if not, the retry shows it
+		w.onShared = w.guest.Spec().HasSharedDisks() && w.guest.State().LocalState().DiskFailure == "" // if not, the retry shows it
 	}
 }
 
@@ -151,14 +202,14 @@ func (w *diskWatcher) queryPause(ctx context.Context, now time.Time) {
 func (w *diskWatcher) probeFlushes(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, flushProbeTimeout)
 	defer cancel()
-	failure, err := w.Primary.FindFailedFlush(ctx, w.machine)
+	failure, err := w.primary.FindFailedFlush(ctx, w.machine)
 	switch {
 	case failure != "":
 		w.lastError, w.errorAt, w.onShared = failure, w.pausedAt, false
 	case err == nil:
 		w.probedAt = w.pausedAt
 	case ctx.Err() == nil:
-		w.Log.Warn("cannot check whether the disks can be flushed", "error", err)
+		w.guest.Log.Warn("cannot check whether the disks can be flushed", "error", err)
 	}
 }
 
@@ -171,7 +222,7 @@ func (w *diskWatcher) assess(ctx context.Context, now time.Time) (failure string
 		w.probeFlushes(ctx)
 	}
 	var stall vm.IOStall
-	if w.State().LocalState().PostCopy == nil { // during post-copy, a write can wait for its memory page
+	if w.guest.State().LocalState().PostCopy == nil { // during post-copy, a write can wait for its memory page
 		stall = w.stalls.Sample(w.machine.Guard().QEMUPID(), w.diskPaths(ctx), now)
 	}
 	if !w.machine.IsDiscarding() {
@@ -181,18 +232,18 @@ func (w *diskWatcher) assess(ctx context.Context, now time.Time) (failure string
 	}
 	// An error counts for a while, and for as long as the pause that it has caused.
 	onShared := false
-	switch timeout := w.diskTimeout(); {
+	switch timeout := w.diskTimeout; {
 	case cmp.Or(w.pausedAt, now).Sub(w.errorAt) < diskErrorMemory && !(w.onShared && w.pausedAt.IsZero()):
 		failure, onShared = cmp.Or(w.lastError, "QEMU has paused the guest for an I/O error"), w.onShared
 	case stall.For >= timeout:
 		failure = fmt.Sprintf("I/O to %s has hung for more than %v", stall.Path, timeout)
-		onShared = slices.ContainsFunc(w.Spec().SharedDisks(), func(d specs.Disk) bool { return filepath.Base(stall.Path) == d.Volume })
+		onShared = slices.ContainsFunc(w.guest.Spec().SharedDisks(), func(d specs.Disk) bool { return filepath.Base(stall.Path) == d.Volume })
 	}
 	health := state.DiskHealth{Failure: failure, Stalled: stall.For >= suspectStall, SharedLost: w.shared.poolOutage(ctx, now, w.shared.poolProblem())}
 	if onShared {
 		health.Failure, health.SharedLost = "", failure
 	}
-	w.SetDiskHealth(health)
+	w.guest.SetDiskHealth(health)
 	return health.Failure
 }
 
@@ -201,8 +252,8 @@ func (w *diskWatcher) assess(ctx context.Context, now time.Time) (failure string
 func (w *diskWatcher) diskPaths(ctx context.Context) (paths []string) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	for _, d := range w.Spec().Disks {
-		path := w.DiskFile(d).Path
+	for _, d := range w.guest.Spec().Disks {
+		path := w.guest.DiskFile(d).Path
 		if w.resolved[path] == "" && !disk.IsRBD(path) {
 			w.resolved[path], _ = disk.WithinDeadline(ctx, path, func() (string, error) { return filepath.EvalSymlinks(path) }) // tried again if it fails
 		}
@@ -214,51 +265,53 @@ func (w *diskWatcher) diskPaths(ctx context.Context) (paths []string) {
 // forgetFailure ends a failure once the guest runs again: a hang has ended, or an operator has repaired
 // the storage and QEMU has repeated the failed requests.
 func (w *diskWatcher) forgetFailure(ctx context.Context) {
-	if w.State().LocalState().DiskFailure != "" {
+	if w.guest.State().LocalState().DiskFailure != "" {
 		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 		defer cancel()
 		runState, err := w.machine.RunState(ctx)
-		if err != nil || runState != vm.StateRunning && runState != vm.StatePaused || w.State().DiskHealth().Stalled || w.StoreDiskFailure("") != nil {
+		if err != nil || runState != vm.StateRunning && runState != vm.StatePaused || w.guest.State().DiskHealth().Stalled || w.guest.StoreDiskFailure("") != nil {
 			return
 		}
 	}
-	w.host.Alarms.RaiseOrClear(alarmDiskFailed, w.Name(), false, "")
+	w.alarms.RaiseOrClear(alarmDiskFailed, w.guest.Name(), false, "")
 }
 
 // failOverForDisk hands the guest to the partner because a local disk has failed. If the disk was in use, it
 // may have lost writes, so the failure is stored even if the handover is impossible.
-func (g *Guest) failOverForDisk(ctx context.Context, failure string, inUse bool) error {
+func (df *diskFailover) failOverForDisk(ctx context.Context, failure string, inUse bool) error {
+	g := df.guest
 	if st := g.State(); st.ProtectionLevel() == specs.ProtectNone {
 		return errors.New("it is not protected")
 	}
 	if inUse {
-		g.storeDiskFailure(ctx, failure)
-		err := g.bounces.check(g.Name(), time.Now(), func() bool { return g.probeDisks(ctx) != "" })
+		df.storeDiskFailure(ctx, failure)
+		err := df.bounces.check(g.Name(), time.Now(), func() bool { return df.images.probeDisks(ctx) != "" })
 		if err != nil {
 			return err
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, diskFailoverTimeout)
 	defer cancel()
-	if !g.isReplicaEligible(ctx) {
+	if !df.lease.isReplicaEligible(ctx) {
 		return errors.New("its replica is not in sync")
 	}
-	if err := g.Primary.CheckReplicaWorks(ctx); err != nil {
+	if err := df.primary.CheckReplicaWorks(ctx); err != nil {
 		return err
 	}
-	g.storeDiskFailure(ctx, failure)
-	if err := g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} }); err != nil {
+	df.storeDiskFailure(ctx, failure)
+	if err := df.lease.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.Switchover{ID: id, Guest: guest} }); err != nil {
 		return err
 	}
-	g.bounces.noteFailover(time.Now())
-	g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), true, g.diskFailoverText(failure)) // alarmUntilResynced starts only once a hung QEMU has exited
-	g.host.Journal.Record(events.Warning, "disk-failover", g.Name(), g.diskFailoverText(failure))
+	df.bounces.noteFailover(time.Now())
+	df.alarms.RaiseOrClear(alarmDiskFailed, g.Name(), true, df.diskFailoverText(failure)) // alarmUntilResynced starts only once a hung QEMU has exited
+	df.journal.Record(events.Warning, "disk-failover", g.Name(), df.diskFailoverText(failure))
 	return nil
 }
 
 // storeDiskFailure does not stop at a database that has failed or hangs too. The lease core must get to
 // its write of the handover and fail there, so that the node's leases expire and the partner takes over.
-func (g *Guest) storeDiskFailure(ctx context.Context, failure string) {
+func (df *diskFailover) storeDiskFailure(ctx context.Context, failure string) {
+	g := df.guest
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	_, err := disk.WithinDeadline(ctx, "the record of "+g.ID, func() (struct{}, error) { return struct{}{}, g.StoreDiskFailure(failure) })
@@ -267,46 +320,40 @@ func (g *Guest) storeDiskFailure(ctx context.Context, failure string) {
 	}
 }
 
-func (g *Guest) diskFailoverText(failure string) string {
-	return fmt.Sprintf("a disk of %s has failed on this node: %s. The guest has failed over to %s", g.Name(), failure, g.OwnerName())
-}
-
-// isReplicaEligible reports whether the lease record shows the partner's replica as in sync.
-func (g *Guest) isReplicaEligible(ctx context.Context) bool {
-	status, err := g.host.Core.GuestStatus(ctx, g.ID)
-	leases := status.Guests
-	return err == nil && len(leases) == 1 && !leases[0].Outdated
+func (df *diskFailover) diskFailoverText(failure string) string {
+	return fmt.Sprintf("a disk of %s has failed on this node: %s. The guest has failed over to %s", df.guest.Name(), failure, df.guest.OwnerName())
 }
 
 // failOverIfDiskUnusable hands a guest that is about to boot to the partner if one of its disks has failed,
 // and then returns errYielded. It must be called before the boot marks the replica outdated. Without a
 // replica that is in sync, the boot proceeds unless an image is damaged.
-func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
+func (df *diskFailover) failOverIfDiskUnusable(ctx context.Context) error {
+	g := df.guest
 	if st := g.State(); st.ProtectionLevel() != specs.ProtectNone && st.PendingRestore() == nil &&
-		!st.IsReplicaOutdatedConfirmed() && g.isReplicaEligible(ctx) {
+		!st.IsReplicaOutdatedConfirmed() && df.lease.isReplicaEligible(ctx) {
 		failure := st.LocalState().DiskFailure
 		if failure == "" {
-			failure = g.probeDisks(ctx)
+			failure = df.images.probeDisks(ctx)
 		}
 		if failure == "" {
 			var err error
-			if failure, err = g.ImageDamage(ctx); err != nil {
+			if failure, err = df.images.ImageDamage(ctx); err != nil {
 				return fmt.Errorf("start %s: %w: %w", g.Name(), vm.ErrMissingPrerequisite, err)
 			}
 		}
 		if failure != "" {
-			err := g.failOverForDisk(ctx, failure, false)
+			err := df.failOverForDisk(ctx, failure, false)
 			if err == nil {
 				return errYielded
 			}
-			if unreachable := g.unreachableDisk(ctx, g.Spec().LocalDisks()...); unreachable != "" {
+			if unreachable := df.images.unreachableDisk(ctx, g.Spec().LocalDisks()...); unreachable != "" {
 				return fmt.Errorf("start %s: %w: %s. The guest cannot fail over, because %w", g.Name(), vm.ErrMissingPrerequisite, unreachable, err)
 			}
 			return fmt.Errorf("start %s: %w: a disk has failed: %s. The guest cannot fail over, because %w. "+
 				"To give up the replica and start from this node's disks, run `vmctl vm set %[1]s --protection none`",
 				g.Name(), vm.ErrMissingPrerequisite, failure, err)
 		}
-	} else if err := DamagedImage(ctx, g, "start"); err != nil { // an outdated replica may still be the better copy
+	} else if err := df.images.RefuseIfDamaged(ctx, "start", g.Spec().LocalDisks()); err != nil { // an outdated replica may still be the better copy
 		return fmt.Errorf("%w: %w", vm.ErrMissingPrerequisite, err)
 	}
 	if err := g.RecoverFromDiskFailure(ctx); err != nil {
@@ -315,41 +362,29 @@ func (g *Guest) failOverIfDiskUnusable(ctx context.Context) error {
 	return nil
 }
 
-// probeDisks describes the first disk whose storage has failed, or returns "".
-func (g *Guest) probeDisks(ctx context.Context) string {
-	probeCtx, cancel := context.WithTimeout(ctx, g.diskTimeout())
-	defer cancel()
-	for _, d := range g.Spec().LocalDisks() {
-		if path := g.DiskFile(d).Path; disk.IsThinVolume(path) {
-			g.host.Pools.ProblemAt(probeCtx, path) // activates the volume after a reboot
-		}
-		if err := disk.ProbeImage(probeCtx, g.DiskFile(d).Path, false); disk.IsStorageFailure(err) && ctx.Err() == nil {
-			return cmp.Or(g.unreachableDisk(ctx, d), err.Error())
-		}
-	}
-	return ""
-}
-
 // endDiskWatch is called when the agent stops supervising QEMU.
-func (g *Guest) endDiskWatch(qemuExited bool) {
+func (df *diskFailover) endDiskWatch(qemuExited bool) {
+	g := df.guest
 	g.SetDiskHealth(state.DiskHealth{})
 	if qemuExited && g.State().LocalState().DiskFailure == "" {
-		g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), false, "")
+		df.alarms.RaiseOrClear(alarmDiskFailed, g.Name(), false, "")
 	}
 }
 
 // alarmUntilResynced keeps alarmDiskFailed raised on a node that has lost the guest with a failed disk,
 // until that disk is an in-sync replica.
-func (g *Guest) alarmUntilResynced(ctx context.Context) {
+func (df *diskFailover) alarmUntilResynced(ctx context.Context) {
+	g := df.guest
 	failure := g.State().LocalState().DiskFailure
 	if failure == "" {
 		return
 	}
-	g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), true, g.diskFailoverText(failure))
-	defer func() { g.host.Alarms.RaiseOrClear(alarmDiskFailed, g.Name(), false, "") }()
-	for ctx.Err() == nil && g.Spec().Protection.Level != specs.ProtectNone && (g.State().LocalState().DiskFailure != "" || !g.IsReplicaInSync(ctx)) {
+	df.alarms.RaiseOrClear(alarmDiskFailed, g.Name(), true, df.diskFailoverText(failure))
+	defer func() { df.alarms.RaiseOrClear(alarmDiskFailed, g.Name(), false, "") }()
+	for ctx.Err() == nil && g.Spec().Protection.Level != specs.ProtectNone && (g.State().LocalState().DiskFailure != "" || !df.lease.IsReplicaInSync(ctx)) {
 		wait.Sleep(ctx, diskCheckInterval)
 	}
 }
 
-func (g *Guest) diskTimeout() time.Duration { return cmp.Or(g.host.DiskTimeout, DefaultDiskTimeout) }
+// resetBounces follows a migration to this node.
+func (df *diskFailover) resetBounces() { df.bounces.reset() }

@@ -3,7 +3,8 @@
 // user asked for.
 //
 // The lease core decides whether a guest may run here. The planner decides when it is started.
-// Commands are admitted, stored and recovered as operations (operations.go, recovery.go).
+// Commands are admitted, stored and recovered as operations: Guest.Do runs one, and Recoverers says
+// how each kind is recovered.
 //
 // Invariants:
 //   - One goroutine per guest starts, adopts and terminates the guest's QEMU process.
@@ -11,6 +12,9 @@
 //     marked outdated, so that unreplicated writes are safe.
 //   - Each role is a function that runs for as long as the node has that role. Everything the
 //     function starts ends when it returns.
+//   - Only this package takes a guest's step lock. Other packages pass it the step.
+//   - A Guest consists of parts (parts.go). Each owns its state, gets its dependencies when it is
+//     built, and uses only parts that were built before it. None knows the Guest.
 //
 // # Start order
 //

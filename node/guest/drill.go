@@ -18,17 +18,18 @@ const lastCheckpointTimeout = 10 * time.Second
 // WhilePausedAtCheckpoint pauses a running guest, waits until its partner has a checkpoint of that state, and calls cutOff.
 // The partner resumes that checkpoint as running. If the guest is still here afterwards, or this agent dies, it continues here.
 // The caller must hold the step lock.
-func (a *Manager) WhilePausedAtCheckpoint(ctx context.Context, g *Guest, m *state.Machine, cutOff func() error) (err error) {
+func (so *Switchover) WhilePausedAtCheckpoint(ctx context.Context, m *state.Machine, cutOff func() error) (err error) {
+	g := so.guest
 	if err := g.UpdateRecord(func(r *records.Guest) { r.Paused = new(false) }); err != nil {
 		return err
 	}
-	if err := g.host.Peers.SyncWith(ctx, g.Primary.ReplicaNode()); err != nil {
+	if err := so.peers.SyncWith(ctx, so.primary.ReplicaNode()); err != nil {
 		return err
 	}
-	if err := g.setSwitchoverEpoch(m.Epoch); err != nil {
+	if err := setSwitchoverEpoch(g, m.Epoch); err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, a.continueAfterDrill(context.WithoutCancel(ctx), g, m)) }()
+	defer func() { err = errors.Join(err, so.continueAfterDrill(context.WithoutCancel(ctx), m)) }()
 	if err := m.Pause(ctx); err != nil {
 		return err
 	}
@@ -43,17 +44,18 @@ func (a *Manager) WhilePausedAtCheckpoint(ctx context.Context, g *Guest, m *stat
 }
 
 // continueAfterDrill unpauses the guest as soon as it has its lease again, unless it leaves or stops first.
-func (a *Manager) continueAfterDrill(ctx context.Context, g *Guest, m *state.Machine) error {
-	g.steps.unlock() // the wait lasts as long as the node is cut off, and a user must be able to stop the guest
-	defer g.steps.lock()
-	for ; g.IsOwner() && !a.IsAgentStopping(); wait.Sleep(ctx, 20*time.Millisecond) {
+func (so *Switchover) continueAfterDrill(ctx context.Context, m *state.Machine) error {
+	g := so.guest
+	so.steps.unlock() // the wait lasts as long as the node is cut off, and a user must be able to stop the guest
+	defer so.steps.lock()
+	for ; g.IsOwner() && !so.lifetime.IsAgentStopping(); wait.Sleep(ctx, 20*time.Millisecond) {
 		if now := g.State(); now.Machine() != m || g.IsPausedByUser() {
-			return g.setSwitchoverEpoch(0)
+			return setSwitchoverEpoch(g, 0)
 		} else if now.HasLease() {
 			attempt, cancel := context.WithTimeout(ctx, queryTimeout)
 			err := m.Unpause(attempt)
 			if cancel(); err == nil {
-				return g.setSwitchoverEpoch(0)
+				return setSwitchoverEpoch(g, 0)
 			}
 		}
 	}

@@ -30,7 +30,7 @@ func TestDiskErrorOutlivesTheAgent(t *testing.T) {
 				g.host.guests.Run(stopped)
 			}
 			m := mustAdopt(t, g, client)
-			stop := task.Start(t.Context(), func(ctx context.Context) { g.watchEvents(ctx, m) })
+			stop := task.Start(t.Context(), func(ctx context.Context) { g.supervisor.watchEvents(ctx, m) })
 			for len(g.recorded.ActiveAlarmKinds()) == 0 && t.Context().Err() == nil {
 				wait.Sleep(t.Context(), time.Millisecond)
 			}
@@ -67,12 +67,12 @@ func TestResumesWhenSpaceIsFreed(t *testing.T) {
 			if where, full := OutOfSpaceDirsText(t.Context(), g.Guest, m), c.run == "io-error" && c.disk == "nospace"; (where != "") != full {
 				t.Errorf("the directories reported as full are %q", where)
 			}
-			if err := os.MkdirAll(diskDirs(g.Guest)[0], 0o700); err != nil {
+			if err := os.MkdirAll(diskDirs(g.Guest.Guest)[0], 0o700); err != nil {
 				t.Fatal(err)
 			}
 			statetest.SetState(g, func(s *statetest.StateFields) { c.change(&s.Record) })
 			before := len(monitor.Calls("cont"))
-			full := diskFullHandler{Guest: g.Guest, machine: m}
+			full := g.diskFailover.newDiskFullHandler(m)
 			full.retryWrite(t.Context())
 			if goes := len(monitor.Calls("cont")) > before; goes != c.goes {
 				t.Errorf("the guest was resumed: %t", goes)

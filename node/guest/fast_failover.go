@@ -26,14 +26,15 @@ func (a *Manager) FTGuestsByPartner() map[string][]*Guest {
 }
 
 // noteFastFailover records that the guest's old copy may execute until its lease has expired.
-func (g *Guest) noteFastFailover(failover ha.TakeOver) {
-	if !failover.Fast || g.fastFailoverEpoch == failover.Epoch {
+func (sta *Starter) noteFastFailover(failover ha.TakeOver) {
+	g := sta.guest
+	if !failover.Fast || sta.fastFailoverEpoch == failover.Epoch {
 		return
 	}
 	timing := ha.DefaultLeaseTiming()
-	timing.Lease = g.host.Core.LeaseDuration()
-	g.fastFailoverEpoch, g.oldCopyEndsAt = failover.Epoch, time.Now().Add(timing.LeaseExpiryWait())
-	g.host.Journal.Record(events.Warning, "fast-failover", g.Name(),
+	timing.Lease = sta.core.LeaseDuration()
+	sta.fastFailoverEpoch, sta.oldCopyEndsAt = failover.Epoch, time.Now().Add(timing.LeaseExpiryWait())
+	sta.journal.Record(events.Warning, "fast-failover", g.Name(),
 		fmt.Sprintf("%s fails over without waiting for its lease, because node %s does not answer", g.Name(), g.State().Partner()))
 }
 
@@ -42,13 +43,13 @@ const announceInterval = time.Second
 
 // announceUntil repeats the announcement of the guest's location until after the given time. A stalled former owner
 // may still send frames that the partner had acknowledged, and each teaches the switches the old port.
-func (g *Guest) announceUntil(ctx context.Context, m *state.Machine, end time.Time) {
+func (sv *supervisor) announceUntil(ctx context.Context, m *state.Machine, end time.Time) {
 	for time.Now().Before(end) {
 		if wait.Sleep(ctx, announceInterval); ctx.Err() != nil {
 			return
 		}
 		if err := m.AnnounceSelf(ctx); err != nil {
-			g.Log.Info("cannot announce the guest's new location to the network", "error", err)
+			sv.guest.Log.Info("cannot announce the guest's new location to the network", "error", err)
 		}
 	}
 }

@@ -16,7 +16,7 @@ func TestFullPoolNeverRollsBack(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		err = g.failOverForSpace(t.Context(), "b")
+		err = g.diskFailover.failOverForSpace(t.Context(), "b")
 		if err == nil || !strings.Contains(err.Error(), "would undo the writes") {
 			t.Errorf("%s: %v", level, err)
 		}

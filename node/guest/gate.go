@@ -2,12 +2,13 @@ package guest
 
 import (
 	"context"
-	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"vmctl/node/model"
 	"vmctl/node/operation"
 	"vmctl/node/records"
+	"vmctl/node/state"
 	"vmctl/vm/specs"
 )
 
@@ -33,6 +34,8 @@ type StartGate interface {
 // SetStartGate must precede Run. Without it, every guest may start.
 func (a *Manager) SetStartGate(gate StartGate) { a.gate = gate }
 
+func (a *Manager) startGate() StartGate { return a.gate }
+
 // NoteRestored calls StartGate.NoteRestored.
 func (a *Manager) NoteRestored(uuid, original string, wasReplicated bool) error {
 	if a.gate == nil {
@@ -57,30 +60,45 @@ func (a *Manager) CheckPartner(uuid, node string) error {
 	return a.gate.CheckPartner(uuid, node)
 }
 
+// SiteGate applies the node's StartGate to one guest.
+type SiteGate struct {
+	guest *state.Guest
+	gates gateSource
+
+	waitsAtGate atomic.Bool
+}
+
+// gateSource returns the node's StartGate, or nil. The Manager implements it.
+type gateSource interface {
+	startGate() StartGate
+}
+
 // CheckHeld fails if the guest belongs to another site, or a stored operation is about to give it to one.
-func (g *Guest) CheckHeld() error {
+func (sg *SiteGate) CheckHeld() error {
+	g := sg.guest
 	if op, isMoving := g.State().Record().Operations.Find(operation.OfKind(operation.MoveSite)); isMoving && op.Committed {
 		return model.Errorf(model.Unsafe, "start %s: it is being handed over to site %s", g.Name(), op.Source)
 	}
-	if gate := g.host.guests.gate; gate != nil {
+	if gate := sg.gates.startGate(); gate != nil {
 		return gate.CheckHeld(g.ID)
 	}
 	return nil
 }
 
 // RecallOtherSite calls StartGate.Recall.
-func (g *Guest) RecallOtherSite(ctx context.Context) (warnings []string, _ error) {
-	if gate := g.host.guests.gate; gate != nil {
-		return gate.Recall(ctx, g.ID, g.Name())
+func (sg *SiteGate) RecallOtherSite(ctx context.Context) (warnings []string, _ error) {
+	if gate := sg.gates.startGate(); gate != nil {
+		return gate.Recall(ctx, sg.guest.ID, sg.guest.Name())
 	}
 	return nil, nil
 }
 
 // SpareEditedDisks makes the removal of a guest that has gone to another site leave each disk that a program may have changed since.
 // Nothing reveals a change of a device or of a shared disk.
-func (g *Guest) SpareEditedDisks(discardsEdits bool) error {
+func (sg *SiteGate) SpareEditedDisks(discardsEdits bool) error {
+	g := sg.guest
 	var spared []string
-	if gate := g.host.guests.gate; gate != nil && !discardsEdits {
+	if gate := sg.gates.startGate(); gate != nil && !discardsEdits {
 		tokens, isFormer, err := gate.KeptFiles(g.ID)
 		if err != nil {
 			return err
@@ -104,40 +122,16 @@ func (g *Guest) SpareEditedDisks(discardsEdits bool) error {
 // gateError is a refusal of the StartGate, which raises its own alarm.
 type gateError struct{ error }
 
-func (g *Guest) passGate(ctx context.Context) error {
-	err := g.CheckHeld()
-	if gate := g.host.guests.gate; gate != nil && err == nil {
-		err = gate.Confirm(ctx, g.ID)
+func (sg *SiteGate) passGate(ctx context.Context) error {
+	err := sg.CheckHeld()
+	if gate := sg.gates.startGate(); gate != nil && err == nil {
+		err = gate.Confirm(ctx, sg.guest.ID)
 	}
-	if g.waitsAtGate.Store(err != nil && g.CheckHeld() == nil); err != nil {
+	if sg.waitsAtGate.Store(err != nil && sg.CheckHeld() == nil); err != nil {
 		return gateError{err}
 	}
 	return nil
 }
 
 // WaitsForOtherSite reports whether the last attempt to start has lacked only the other site's answer.
-func (g *Guest) WaitsForOtherSite() bool { return g.waitsAtGate.Load() }
-
-// InformOrOutdatePartner returns nil once the partner has this node's records, or cannot take over.
-func (g *Guest) InformOrOutdatePartner(ctx context.Context) error {
-	if partner := g.State().Partner(); partner != "" && g.host.Peers.SyncWith(ctx, partner) == nil {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, 2*settleTimeout)
-	defer cancel()
-	if err := g.OutdatePeerReplica(ctx, g.host.Core); err != nil {
-		return fmt.Errorf("mark the replica of %s as outdated: %w", g.Name(), err)
-	}
-	return nil
-}
-
-// MakeFinal returns nil once no failover can undo the stored state of an operation.
-func (g *Guest) MakeFinal(ctx context.Context, op operation.Header) error {
-	if err := g.InformOrOutdatePartner(ctx); err != nil {
-		return err
-	}
-	if stored, _ := g.OwnedOperations().Find(op.Is); stored.Committed != op.Committed || !g.hasLease() {
-		return model.Errorf(model.Unreachable, "%s that this node still owns %s", nobodyConfirms(g.Guest), g.Name())
-	}
-	return nil
-}
+func (sg *SiteGate) WaitsForOtherSite() bool { return sg.waitsAtGate.Load() }

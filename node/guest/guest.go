@@ -4,78 +4,52 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
-	"sync/atomic"
-	"time"
 
-	"vmctl/ha/scheduler"
-	"vmctl/node/model"
-	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/state"
 	"vmctl/node/task"
-	"vmctl/vm/specs"
 )
 
 // Guest is one guest as seen from this node. Its goroutine (reconcile) owns the guest's processes
 // and files. Other goroutines make requests by updating the state.
+//
+// Each part has its own state, and knows the guest's shared state, but not the Guest. parts.go builds them.
 type Guest struct {
 	*state.Guest
+	Secondary *replication.Secondary // replication role while another node owns the guest
+	Primary   *replication.Primary   // replication role while this node owns the guest
+
 	Operations *Operations
-	Secondary  *replication.Secondary // replication role while another node owns the guest
-	Primary    *replication.Primary   // replication role while this node owns the guest
+	Lease      *LeaseRecord
+	Seat       *SeatChanger
+	Gate       *SiteGate
+	Metadata   *MetadataFile
 
-	// CopyBytes is how much disk space the guest's last change of pair needed on the new partner.
-	CopyBytes atomic.Int64
+	Images        *Images
+	RemovedDisks  *RemovedDisks
+	Space         *SpaceAdvisor
+	Replica       *ReplicaKeeper
+	diskFailover  *diskFailover
+	sharedStorage *sharedStorage
 
-	host             *localNode
-	steps            stepLock
-	removal          model.Removal  // the files that the guest's removal deleted and left; set by clean
-	cleaned          chan struct{}  // closed when the cleanup of a removed guest has finished
-	probed           chan struct{}  // closed after the check for a QEMU process that a previous agent left
-	leaseRecordStale chan struct{}  // asks maintainLeaseRecord to check the lease record; capacity 1
-	intactImages     sync.Map       // by disk, the change token of the last qcow2 image that checkMetadata has passed
-	lastMetadata     metadataInputs // what the guest's metadata file was last written from; guarded by WithRecordWritesBlocked
+	Power      *Power
+	Hardware   *Hardware
+	Restorer   *SnapshotRestorer
+	Switchover *Switchover
+	Takeover   *Takeover
 
-	// Only the guest's goroutine writes these fields.
-	markProbed        func()                       // closes probed
-	attempt           *scheduler.AttemptGuestStart // the current or last start attempt
-	fastFailoverEpoch uint64                       // the epoch of the last fast failover to this node
-	oldCopyEndsAt     time.Time                    // when the lease of the copy that it replaced has expired
-	storageLostAt     time.Time                    // since when only the partner has had the shared storage of a guest that is due to boot
-	retainedAt        time.Time                    // when QEMU's RAM file and taps were kept for a snapshot restore, or zero
-	retainedTaps      specs.Spec                   // spec of those taps
+	adopter    *adopter
+	Starter    *Starter
+	supervisor *supervisor
+	Removal    *Removal
 
-	waitsAtGate atomic.Bool
-	bootedAt    atomic.Pointer[time.Time] // nil until this agent boots the guest
-	bounces     bounceLimiter
-
-	abandonedShutdown atomic.Pointer[state.Machine] // the QEMU whose shutdown was requested, but not waited for
+	steps stepLock
 }
 
 // NewGuestFromRecord returns a Guest with the given stored state. The Manager does not know the guest until it is passed to Add.
 func (a *Manager) NewGuestFromRecord(uuid string, record records.Guest, local records.LocalState) *Guest {
 	return a.newGuest(uuid, record, local, nil)
-}
-
-// newGuest also takes the operations that the previous agent has left.
-func (a *Manager) newGuest(uuid string, record records.Guest, local records.LocalState, interrupted operation.List) *Guest {
-	s := state.New(a.host.state, uuid, record, local, plannerObserver(a.host.Planner, uuid))
-	g := &Guest{
-		Guest:            s,
-		Secondary:        replication.NewSecondary(a.host.replication, s),
-		Primary:          replication.NewPrimary(a.host.replication, s),
-		host:             a.host,
-		bounces:          bounceLimiter{runtimeDir: s.Layout.Runtime},
-		cleaned:          make(chan struct{}),
-		probed:           make(chan struct{}),
-		leaseRecordStale: make(chan struct{}, 1),
-	}
-	g.Operations = &Operations{
-		guest: s, steps: &g.steps, peers: a.host.Peers, pools: a.host.Pools, journal: a.host.Journal, agent: a, interrupted: interrupted,
-	}
-	return g
 }
 
 var errYielded = errors.New("another node is now the owner of the guest")
@@ -87,16 +61,12 @@ func (g *Guest) reconcile(ctx context.Context, onRemoved func(*Guest)) {
 	defer g.Secondary.DropMemory()
 	defer g.Secondary.Close()
 	defer g.Secondary.Standby.Stop("the agent stops")
-	g.markProbed = sync.OnceFunc(func() {
-		close(g.probed)
-		g.FinishLeftoverQEMUCheck()
-	})
-	defer g.markProbed()
+	defer g.adopter.markProbed()
 	for ctx.Err() == nil {
 		st := g.State()
 		switch {
 		case st.Lifecycle() == state.Removed:
-			g.clean(ctx, onRemoved)
+			g.Removal.clean(ctx, func() { onRemoved(g) })
 			return
 		case st.IsOwner():
 			g.runAsOwner(ctx)
@@ -130,7 +100,7 @@ func (g *Guest) runAsSecondary(ctx context.Context) {
 	if g.State().Owner() == "" {
 		reason = "this node is not known to own the guest"
 	}
-	if g.killLeftover(roleCtx, reason); roleCtx.Err() == nil {
+	if g.adopter.killLeftover(roleCtx, reason); roleCtx.Err() == nil {
 		g.Primary.RecordUnobservedQEMUExit()
 	}
 	if now := g.State(); now.LocalState().Prepared != 0 && now.Replica() == nil { // no move of the replica can have begun yet
@@ -138,11 +108,48 @@ func (g *Guest) runAsSecondary(ctx context.Context) {
 			g.Log.Warn("cannot delete the files that an interrupted move of the replica has left", "error", err)
 		}
 	}
-	g.markProbed()
-	g.cleanUpAsFormerOwner(roleCtx)
-	defer task.Start(roleCtx, g.alarmUntilResynced)()
+	g.adopter.markProbed()
+	g.Operations.cleanUpAsFormerOwner(roleCtx, g.RemovedDisks)
+	defer task.Start(roleCtx, g.diskFailover.alarmUntilResynced)()
 	g.Secondary.Run(roleCtx)
 }
 
-// CleanupDone returns a channel that is closed when the cleanup of a removed guest has finished.
-func (g *Guest) CleanupDone() <-chan struct{} { return g.cleaned }
+// runAsOwner keeps the guest in its desired state for as long as this node owns the guest.
+func (g *Guest) runAsOwner(ctx context.Context) {
+	roleCtx, endRole := g.roleContext(ctx, true)
+	defer endRole()
+	defer g.Secondary.Standby.Stop("this node owns the guest")
+	if waitForFailoverState(roleCtx, g.Guest) != nil {
+		return
+	}
+	g.Secondary.OnBecameOwner()
+	if err := g.RecordUserSuppliedDiskFiles(); err != nil {
+		g.Log.Error("cannot record the path= files; the disks will not return to them after a migration", "error", err)
+	}
+	if err := g.RemovedDisks.KeepRemovedDisksIfIdle(roleCtx); err != nil { // a migration or removal tries again
+		g.Log.Error("cannot finish the removal of a disk", "error", err)
+	}
+	defer g.Power.clearStartAlarm() // starting the guest is now up to the next owner
+	defer g.Restorer.cleanUpRetained()
+	for roleCtx.Err() == nil {
+		m, err := g.Starter.bringUp(roleCtx)
+		if err != nil {
+			g.AbortStart()
+			if roleCtx.Err() != nil || errors.Is(err, errYielded) {
+				return
+			}
+			g.Starter.handleStartError(err)
+			continue
+		}
+		g.supervisor.supervise(roleCtx, m, g.Starter.lastStart())
+	}
+}
+
+// waitForFailoverState waits until this node, which has just become the guest's owner, knows
+// whether it must promote its replica. The wait is needed because the change of owner is reported
+// shortly before the failover that caused it.
+func waitForFailoverState(ctx context.Context, g *state.Guest) error {
+	return g.Await(ctx, func(s *state.State) bool {
+		return s.Replica() == nil || s.PendingFailover() != nil || s.LeaseDeadline() != 0
+	})
+}

@@ -61,6 +61,7 @@ func newTestDeps(dir string) NodeDeps {
 // testGuest is a guest as seen from node a, with recorders for its alarms and planner events.
 type testGuest struct {
 	*Guest
+	host     *localNode
 	recorded *eventstest.Fixture
 	planned  *fakePlanner
 }
@@ -73,9 +74,10 @@ func newTestGuest(t *testing.T, owner ha.NodeID) *testGuest {
 	// The lease core must stop before the store is closed.
 	deps.Core = leasetest.StartDriver(t, deps.DB, "a", ha.ClusterConfig{Gen: 1, Nodes: [2]ha.NodeID{"a", "b"}, Mode: ha.ModeNone, By: "b"})
 	st := fixture.State()
-	g := NewManager(deps).NewGuestFromRecord(statetest.ID, st.Record(), st.LocalState())
+	manager := NewManager(deps)
+	g := manager.NewGuestFromRecord(statetest.ID, st.Record(), st.LocalState())
 	g.Guest.SetOwner(owner, 1)
-	return &testGuest{g, recorded, planner}
+	return &testGuest{g, manager.host, recorded, planner}
 }
 
 // newLeftoverGuest returns a guest as a previous agent would leave it, with a real guard and a
@@ -110,7 +112,7 @@ func mustAdopt(t *testing.T, g *testGuest, client *guard.Client) *state.Machine 
 	if err != nil {
 		t.Fatal(err)
 	}
-	m, err := g.adoptRunning(t.Context(), client, status)
+	m, err := g.adopter.adoptRunning(t.Context(), client, status)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"os"
 	"slices"
@@ -25,19 +26,47 @@ import (
 // alarmLimits is raised while a guest's resource limits cannot be applied.
 const alarmLimits = "not-limited"
 
+// Hardware keeps the devices, disks and limits of a guest in line with its spec.
+type Hardware struct {
+	guest        *state.Guest
+	steps        *stepLock
+	lease        leaseClient
+	images       damageFinder
+	removedDisks removedDiskKeeper
+	primary      hardwareReplicator
+	journal      *events.Journal
+	alarms       *events.Alarms
+	nodeLog      *slog.Logger
+	lifetime     agentLifetime
+	isJailed     bool
+}
+
+// removedDiskKeeper is what Hardware needs of *RemovedDisks.
+type removedDiskKeeper interface {
+	KeepRemovedDisks(ctx context.Context) error
+}
+
+// hardwareReplicator is what Hardware needs of *replication.Primary.
+type hardwareReplicator interface {
+	Hotplug(ctx context.Context, m *state.Machine, newSpec specs.Spec) error
+	ChangeStoppedDisks(ctx context.Context, newSpec specs.Spec) error
+	SendBootFiles(ctx context.Context, spec specs.Spec) error
+}
+
 // reconcileHardware keeps a running guest in line with its spec. It applies the resource limits and
 // plugs missing devices back in. A device goes missing if the guest ejects it, or completes an
 // unplug that the agent has already given up on.
-func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
+func (hw *Hardware) reconcileHardware(ctx context.Context, m *state.Machine) {
+	g := hw.guest
 	qemuEvents, cancel := m.Events()
 	defer cancel()
-	if _, ended := m.Exited(); g.host.Platform.Jail && !m.StartedByPreviousAgent && !ended && guard.JailUIDOfProcess(m.Guard().QEMUPID()) == 0 {
+	if _, ended := m.Exited(); hw.isJailed && !m.StartedByPreviousAgent && !ended && guard.JailUIDOfProcess(m.Guard().QEMUPID()) == 0 {
 		text := fmt.Sprintf("the QEMU of %s runs as the agent's user; %s says why", g.Name(), g.Layout.QEMULogPath())
-		g.host.Journal.RecordThrottled(events.Warning, "not-jailed", g.Name(), text)
+		hw.journal.RecordThrottled(events.Warning, "not-jailed", g.Name(), text)
 	}
-	defer func() { g.host.Alarms.RaiseOrClear(alarmLimits, g.Name(), false, "") }()
+	defer func() { hw.alarms.RaiseOrClear(alarmLimits, g.Name(), false, "") }()
 	for ctx.Err() == nil {
-		plugged := replug(ctx, g, m) // first, because it waits until a removal in progress has changed the spec
+		plugged := hw.replug(ctx, m) // first, because it waits until a removal in progress has changed the spec
 		spec := g.Spec()
 		unlimited := specs.Spec{NICs: spec.NICs}
 		err := vm.ApplyResourceLimits(ctx, m.Machine, unlimited, spec)
@@ -48,7 +77,7 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 			err = vm.ApplyResourceLimits(ctx, m.Machine, spec, g.Spec())
 		}
 		text := fmt.Sprintf("%s runs without its limits: %s", g.Name(), events.JoinLines(fmt.Sprint(err)))
-		g.host.Alarms.RaiseOrClear(alarmLimits, g.Name(), err != nil, text)
+		hw.alarms.RaiseOrClear(alarmLimits, g.Name(), err != nil, text)
 		if err != nil || !plugged {
 			wait.Sleep(ctx, 5*time.Second)
 			continue
@@ -67,22 +96,23 @@ func reconcileHardware(ctx context.Context, g *Guest, m *state.Machine) {
 }
 
 // replug hot-plugs missing devices and reports whether the guest now has all of them.
-func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
+func (hw *Hardware) replug(ctx context.Context, m *state.Machine) bool {
+	g := hw.guest
 	for {
 		if missing, err := g.Hotplugger(m).MissingDevices(ctx); len(missing) == 0 || ctx.Err() != nil {
 			return err == nil
 		}
-		if g.steps.tryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
+		if hw.steps.tryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
 		}
 		wait.Sleep(ctx, time.Second/5)
 	}
-	defer g.steps.unlock()
+	defer hw.steps.unlock()
 	missing, err := g.Hotplugger(m).MissingDevices(ctx)
 	if len(missing) > 0 {
 		text := fmt.Sprintf("%s is missing %s of its spec; plugging it in again", g.Name(), strings.Join(missing, " and "))
-		g.host.Journal.RecordThrottled(events.Warning, "device-returned", g.Name(), text)
-		err = g.Primary.Hotplug(ctx, m, g.Spec())
+		hw.journal.RecordThrottled(events.Warning, "device-returned", g.Name(), text)
+		err = hw.primary.Hotplug(ctx, m, g.Spec())
 	}
 	return err == nil
 }
@@ -90,23 +120,23 @@ func replug(ctx context.Context, g *Guest, m *state.Machine) bool {
 // ApplySpec adapts a guest to a spec that is about to be stored. For a running guest it hot-plugs
 // devices or changes the resource limits. Otherwise, if the number of disks changes, it prepares the
 // partner's replica.
-func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec specs.Spec) (err error) {
-	switch m := g.State().Machine(); {
+func (hw *Hardware) ApplySpec(ctx context.Context, oldSpec, newSpec specs.Spec) (err error) {
+	switch m := hw.guest.State().Machine(); {
 	case m != nil && records.HardwareDiffers(oldSpec, newSpec):
-		err = g.Primary.Hotplug(ctx, m, newSpec)
+		err = hw.primary.Hotplug(ctx, m, newSpec)
 	case m != nil && oldSpec.Limits != newSpec.Limits:
 		if err = vm.ApplyResourceLimits(ctx, m.Machine, oldSpec, newSpec); err != nil {
 			_ = vm.ApplyResourceLimits(ctx, m.Machine, newSpec, oldSpec) // best-effort undo: a failure would have the same cause as err
 		}
-	case len(oldSpec.Disks) != len(newSpec.Disks) && g.State().LocalState().DiskFailure != "":
+	case len(oldSpec.Disks) != len(newSpec.Disks) && hw.guest.State().LocalState().DiskFailure != "":
 		return model.Errorf(model.Conflict, "change %s: a disk has failed on this node, so the replica must stay in sync", oldSpec.Name).
 			WithHint("Start the guest first.")
 	case len(oldSpec.Disks) != len(newSpec.Disks):
 		remaining := slices.DeleteFunc(oldSpec.LocalDisks(), func(d specs.Disk) bool { return !HasDisk(newSpec, d.Name) })
-		if err := g.RefuseIfDamaged(ctx, "change", remaining); err != nil {
+		if err := hw.images.RefuseIfDamaged(ctx, "change", remaining); err != nil {
 			return err
 		}
-		err = g.Primary.ChangeStoppedDisks(ctx, newSpec)
+		err = hw.primary.ChangeStoppedDisks(ctx, newSpec)
 	}
 	if errors.Is(err, vm.ErrUnplugTimeout) {
 		return model.Errorf(model.Conflict, "change %s: %v", oldSpec.Name, err).
@@ -120,24 +150,26 @@ func ApplySpec(ctx context.Context, g *Guest, oldSpec, newSpec specs.Spec) (err 
 
 // PrepareBoardChange precedes the creation of a stopped guest's new firmware or TPM disk, which only a resync brings to the
 // replica. The caller must hold the step lock.
-func (g *Guest) PrepareBoardChange(ctx context.Context) error {
+func (hw *Hardware) PrepareBoardChange(ctx context.Context) error {
+	g := hw.guest
 	if g.State().LocalState().DiskFailure != "" {
 		return model.Errorf(model.Conflict, "change %s: a disk has failed on this node, so the replica must stay in sync", g.Name()).
 			WithHint("Start the guest first.")
 	}
-	if err := g.RefuseIfDamaged(ctx, "change", g.Spec().LocalDisks()); err != nil {
+	if err := hw.images.RefuseIfDamaged(ctx, "change", g.Spec().LocalDisks()); err != nil {
 		return err
 	}
-	if err := g.KeepRemovedDisks(ctx); err != nil { // those of an interrupted attempt
+	if err := hw.removedDisks.KeepRemovedDisks(ctx); err != nil { // those of an interrupted attempt
 		return err
 	}
-	return g.OutdatePeerReplica(ctx, g.host.Core)
+	return hw.lease.outdateReplica(ctx)
 }
 
 // InsertCDs changes the guest's CDs to those of spec, a new spec that the caller stores afterwards.
 // Each image is copied to the partner before it is inserted, so that the partner has it in a failover.
 // The caller must hold the step lock.
-func (g *Guest) InsertCDs(ctx context.Context, spec specs.Spec) error {
+func (hw *Hardware) InsertCDs(ctx context.Context, spec specs.Spec) error {
+	g := hw.guest
 	st := g.State()
 	for i, d := range spec.CDROMs {
 		if old := st.Record().Spec.CDROMs; i < len(old) && old[i] == d {
@@ -152,7 +184,7 @@ func (g *Guest) InsertCDs(ctx context.Context, spec specs.Spec) error {
 		}
 		if st.Protector() != nil {
 			// A partner that is not in sync gets the images when replication reconnects.
-			err := g.Primary.SendBootFiles(ctx, spec)
+			err := hw.primary.SendBootFiles(ctx, spec)
 			if err != nil && (g.State().ReplicationPhase() == state.Synced || g.State().IsReplicaInSyncConfirmed()) {
 				return fmt.Errorf("copy the CD to %s: %w", g.DescribePartner(), err)
 			}
@@ -176,7 +208,8 @@ const (
 
 // attachDevices keeps a running guest connected to its host devices, and follows replugs and changes of the
 // mappings.
-func (g *Guest) attachDevices(ctx context.Context, m *state.Machine) {
+func (hw *Hardware) attachDevices(ctx context.Context, m *state.Machine) {
+	g := hw.guest
 	if len(g.Spec().Devices) == 0 { // ports cannot be added to a running guest
 		return
 	}
@@ -184,7 +217,7 @@ func (g *Guest) attachDevices(ctx context.Context, m *state.Machine) {
 	defer attacher.Close()
 	var previous map[string]error
 	for completeAt := time.Now(); ctx.Err() == nil; wait.Sleep(ctx, devicePollInterval) {
-		if !g.hasLease() {
+		if !hasLease(g) {
 			if previous != nil || time.Since(completeAt) > deviceAlarmDelay { // a restarted agent has yet to renew the lease
 				attacher.ReleaseSerialServers(ctx, g.Spec())
 			}
@@ -192,7 +225,7 @@ func (g *Guest) attachDevices(ctx context.Context, m *state.Machine) {
 		}
 		spec := g.Spec()
 		hasDevices := slices.ContainsFunc(spec.Devices, func(d specs.Device) bool { return d.Name != "" })
-		if hasDevices && !g.mayAttachDevices(ctx) {
+		if hasDevices && !hw.mayAttachDevices(ctx) {
 			continue
 		}
 		results := attacher.Reconcile(ctx, spec)
@@ -208,18 +241,18 @@ func (g *Guest) attachDevices(ctx context.Context, m *state.Machine) {
 			if before, known := previous[name]; results[name] != nil {
 				missing = append(missing, fmt.Sprintf("device %s: %s", name, events.JoinLines(results[name].Error())))
 			} else if before != nil || !known && (previous != nil || !m.StartedByPreviousAgent) {
-				g.host.Journal.RecordThrottled(events.Info, "device-attached", g.Name(), fmt.Sprintf("device %s is attached to %s", name, g.Name()))
+				hw.journal.RecordThrottled(events.Info, "device-attached", g.Name(), fmt.Sprintf("device %s is attached to %s", name, g.Name()))
 			}
 		}
 		if previous = results; len(missing) == 0 {
 			completeAt = time.Now()
 		}
 		if len(missing) == 0 || time.Since(completeAt) > deviceAlarmDelay {
-			g.host.Alarms.RaiseOrClear(alarmDevice, g.Name(), len(missing) > 0, g.Name()+" runs without "+strings.Join(missing, "; "))
+			hw.alarms.RaiseOrClear(alarmDevice, g.Name(), len(missing) > 0, g.Name()+" runs without "+strings.Join(missing, "; "))
 		}
 	}
-	if !g.host.guests.IsAgentStopping() {
-		g.host.Alarms.RaiseOrClear(alarmDevice, g.Name(), false, "")
+	if !hw.lifetime.IsAgentStopping() {
+		hw.alarms.RaiseOrClear(alarmDevice, g.Name(), false, "")
 	}
 }
 
@@ -228,7 +261,8 @@ const firmwareSyncInterval = 100 * time.Millisecond
 
 // persistFirmware makes the guest's UEFI variables durable, until ctx is done. A flash has no flush command,
 // so QEMU leaves its writes in the page cache.
-func persistFirmware(ctx context.Context, g *Guest) {
+func (hw *Hardware) persistFirmware(ctx context.Context) {
+	g := hw.guest
 	disks := g.Spec().Disks
 	i := slices.IndexFunc(disks, func(d specs.Disk) bool { return d.Bus == specs.BusFirmware })
 	if i < 0 {
@@ -238,7 +272,7 @@ func persistFirmware(ctx context.Context, g *Guest) {
 	task.Every(ctx, firmwareSyncInterval, func() {
 		err := syncer.syncIfChanged(g.DiskFile(disks[i]).Path)
 		if err != nil && !failed {
-			g.host.Log.Warn("cannot sync the UEFI variables", "vm", g.Name(), "error", err)
+			hw.nodeLog.Warn("cannot sync the UEFI variables", "vm", g.Name(), "error", err)
 		}
 		failed = err != nil
 	})
@@ -269,15 +303,9 @@ func (s *changeSyncer) syncIfChanged(path string) error {
 
 // mayAttachDevices reports whether the guest's host devices can be attached, and waits a moment for that. Their
 // output bypasses the gate.
-func (g *Guest) mayAttachDevices(ctx context.Context) bool {
-	g.SetGateBypassed(true)
+func (hw *Hardware) mayAttachDevices(ctx context.Context) bool {
+	hw.guest.SetGateBypassed(true)
 	ctx, cancel := context.WithTimeout(ctx, devicePollInterval)
 	defer cancel()
-	return g.Await(ctx, func(s *state.State) bool { return !s.MayFailOverFast() }) == nil
-}
-
-// InspectDisk returns the image information of one of the guest's disks. It fails if the image refers
-// to a file that the guest's sandbox hides.
-func (g *Guest) InspectDisk(ctx context.Context, d specs.Disk) (disk.Info, error) {
-	return g.host.runner.InspectDisk(ctx, g.Guest, d)
+	return hw.guest.Await(ctx, func(s *state.State) bool { return !s.MayFailOverFast() }) == nil
 }

@@ -41,7 +41,7 @@ func TestRemovedDiskIsNotThrottled(t *testing.T) {
 		throttled <- args.ID
 		return nil, err
 	})
-	defer task.Start(t.Context(), func(ctx context.Context) { reconcileHardware(ctx, g.Guest, m) })()
+	defer task.Start(t.Context(), func(ctx context.Context) { g.Hardware.reconcileHardware(ctx, m) })()
 	if got, want := <-throttled, vm.DiskThrottleID(g.Spec(), 0); got != want {
 		t.Errorf("the agent throttles %s, but the only disk is %s", got, want)
 	}
@@ -50,7 +50,7 @@ func TestRemovedDiskIsNotThrottled(t *testing.T) {
 func TestAFailedDiskRefusesAChangeOfDisks(t *testing.T) {
 	g := newIdleGuest(t)
 	statetest.SetState(g, func(s *statetest.StateFields) { s.Local.DiskFailure = "input/output error" })
-	err := ApplySpec(t.Context(), g, g.Spec(), specs.EditDisks(g.Spec(), -1, specs.Disk{Name: "data"}))
+	err := g.Hardware.ApplySpec(t.Context(), g.Spec(), specs.EditDisks(g.Spec(), -1, specs.Disk{Name: "data"}))
 	if wantRefusal(t, "ApplySpec", err, model.Conflict, "a disk has failed"); strings.Count(err.Error(), "change ") != 1 {
 		t.Errorf("the error repeats itself: %v", err)
 	}

@@ -17,14 +17,14 @@ func TestLeaseRecordFollowsTheStoredRecord(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			g := newTestGuest(t, "a")
 			statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Run = true })
-			err := g.RequestFromLeaseCore(t.Context(), func(id uint64, guest ha.GuestID) ha.Event {
+			err := g.Lease.RequestFromLeaseCore(t.Context(), func(id uint64, guest ha.GuestID) ha.Event {
 				interrupted.Guest = guest
 				return ha.AddGuest{ID: id, Record: interrupted}
 			})
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := g.reconcileLeaseRecord(t.Context()); err != nil {
+			if err := g.Lease.reconcileLeaseRecord(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			var got ha.GuestStatus
@@ -42,24 +42,24 @@ func TestStaleLeaseRecordIsCorrected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newTestGuest(t, "a")
 		request := func(newEvent func(uint64, ha.GuestID) ha.Event) {
-			if err := g.RequestFromLeaseCore(t.Context(), newEvent); err != nil {
+			if err := g.Lease.RequestFromLeaseCore(t.Context(), newEvent); err != nil {
 				t.Fatal(err)
 			}
 		}
 		request(func(id uint64, guest ha.GuestID) ha.Event {
 			return ha.AddGuest{ID: id, Record: ha.GuestRecord{Guest: guest, Level: ha.LevelResume, Run: true}}
 		})
-		defer task.Start(t.Context(), g.maintainLeaseRecord)()
+		defer task.Start(t.Context(), g.Lease.maintainLeaseRecord)()
 		synctest.Wait()
 		request(func(id uint64, guest ha.GuestID) ha.Event {
 			return ha.SetLevel{ID: id, Guest: guest, Level: ha.LevelNone}
 		})
-		if !g.leaseRecordDiffers(t.Context()) {
+		if !g.Lease.leaseRecordDiffers(t.Context()) {
 			t.Fatal("the lease record still has the stored level")
 		}
-		g.MarkLeaseRecordStale()
+		g.Lease.MarkLeaseRecordStale()
 		synctest.Wait()
-		if g.leaseRecordDiffers(t.Context()) {
+		if g.Lease.leaseRecordDiffers(t.Context()) {
 			t.Error("the lease record was not corrected")
 		}
 	})

@@ -7,11 +7,12 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/records"
+	"vmctl/node/state"
 )
 
 // reportLostChanges records an event if next, the record of a later owner, descends from an earlier spec than this node
 // knows. The former owner has then accepted a change that it could not pass on.
-func (g *Guest) reportLostChanges(next records.Guest) {
+func reportLostChanges(g *state.Guest, journal *events.Journal, next records.Guest) {
 	known := g.State().Record()
 	if next.Removed || !next.Lacks(known) {
 		return
@@ -27,6 +28,6 @@ func (g *Guest) reportLostChanges(next records.Guest) {
 	if len(keys) > 0 {
 		text := fmt.Sprintf("a change of %s was undone by its failover, because it had not reached the new owner; check these settings: %s",
 			known.Spec.Name, strings.Join(keys, ", "))
-		g.host.Journal.Record(events.Warning, "operation-undone", next.Spec.Name, text)
+		journal.Record(events.Warning, "operation-undone", next.Spec.Name, text)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"vmctl/node/pool"
+	"vmctl/node/state"
 	"vmctl/vm/specs"
 )
 
@@ -37,13 +38,21 @@ func PoolToAvoid(spec specs.Spec, pools pool.Statuses) string {
 	return ""
 }
 
+// SpaceAdvisor compares the free space for a guest's disks on this node and on another.
+type SpaceAdvisor struct {
+	guest *state.Guest
+	pools *pool.Manager
+	peers partnerInfo
+}
+
 // PoolToLeave returns a nearly full pool in which a disk of the guest can grow, if its partner has much more room for all its
 // disks. Otherwise it returns "".
-func (g *Guest) PoolToLeave() (name string) {
+func (sa *SpaceAdvisor) PoolToLeave() (name string) {
+	g := sa.guest
 	for _, d := range g.Spec().LocalDisks() {
-		poolName := g.host.Pools.Of(g.DiskFile(d).Path)
-		ours, _ := g.host.Pools.Statuses().Find(poolName)
-		theirs, _ := g.host.Peers.Info(g.Primary.ReplicaNode()).Pools.FindForReplica(d.PoolForCopy(poolName))
+		poolName := sa.pools.Of(g.DiskFile(d).Path)
+		ours, _ := sa.pools.Statuses().Find(poolName)
+		theirs, _ := sa.peers.Info(sa.peers.PartnerOf(g.ID)).Pools.FindForReplica(d.PoolForCopy(poolName))
 		if !hasMuchMoreRoom(theirs, ours) {
 			return ""
 		}
@@ -57,11 +66,11 @@ func (g *Guest) PoolToLeave() (name string) {
 
 // checkKeepsRoomOn fails if the guest would leave the node again for lack of space. Free space swings, so a return
 // needs as much room as any destination.
-func (g *Guest) checkKeepsRoomOn(node string) error {
-	for _, d := range g.Spec().LocalDisks() {
-		poolName := g.host.Pools.Of(g.DiskFile(d).Path)
-		ours, _ := g.host.Pools.Statuses().Find(poolName)
-		theirs, _ := g.host.Peers.Info(node).Pools.FindForReplica(d.PoolForCopy(poolName))
+func (sa *SpaceAdvisor) checkKeepsRoomOn(node string) error {
+	for _, d := range sa.guest.Spec().LocalDisks() {
+		poolName := sa.pools.Of(sa.guest.DiskFile(d).Path)
+		ours, _ := sa.pools.Statuses().Find(poolName)
+		theirs, _ := sa.peers.Info(node).Pools.FindForReplica(d.PoolForCopy(poolName))
 		if canGrow(d) && theirs.Free < 4*spaceMargin(theirs) && hasMuchMoreRoom(ours, theirs) {
 			return fmt.Errorf("pool %s of node %s is nearly full", theirs.Name, node)
 		}

@@ -31,7 +31,7 @@ func TestOnlyGrowingDisksHoldAFailback(t *testing.T) {
 
 	full := pool.Status{Name: specs.LocalPool, Default: true, Total: 1 << 40, Free: 6 << 30} // barely enough to stay
 	pools.Refresh(t.Context())[0].Free = 1 << 40                                             // whatever the test's own drive has left
-	g.host.Pools = pools
+	g.Space.pools = pools
 	g.host.Peers.(*statetest.FakePeers).Advertised.Pools = pool.Statuses{full}
 
 	for _, d := range []specs.Disk{{Name: "thin"}, {Name: "thick", Preallocate: true}, {Name: "flash", Bus: specs.BusFirmware}} {
@@ -40,7 +40,7 @@ func TestOnlyGrowingDisksHoldAFailback(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		err = g.checkKeepsRoomOn("b")
+		err = g.Space.checkKeepsRoomOn("b")
 		if (err != nil) != (d.Name == "thin") {
 			t.Errorf("disk %s: %v", d.Name, err)
 		}

@@ -8,9 +8,10 @@ import (
 )
 
 // replaceDroppedMachineType lets a guest boot although this host's QEMU has dropped its machine type.
-func (g *Guest) replaceDroppedMachineType() error {
+func (sta *Starter) replaceDroppedMachineType() error {
+	g := sta.guest
 	spec := g.Spec()
-	successor := spec.WithBootableMachine(g.host.runner.Host).Machine
+	successor := spec.WithBootableMachine(sta.runner.Host).Machine
 	if successor == spec.Machine {
 		return nil
 	}
@@ -20,7 +21,7 @@ func (g *Guest) replaceDroppedMachineType() error {
 		return fmt.Errorf("replace the machine type of %s: %w", spec.Name, err)
 	}
 
-	text := fmt.Sprintf("%s has the machine type %s now, because the QEMU of node %s has dropped %s", spec.Name, successor, g.host.Name, spec.Machine)
-	g.host.Journal.Record(events.Warning, "machine-type-replaced", spec.Name, text)
+	text := fmt.Sprintf("%s has the machine type %s now, because the QEMU of node %s has dropped %s", spec.Name, successor, g.NodeName(), spec.Machine)
+	sta.journal.Record(events.Warning, "machine-type-replaced", spec.Name, text)
 	return nil
 }

@@ -21,7 +21,7 @@ func TestDroppedMachineTypeIsReplaced(t *testing.T) {
 		if err := g.UpdateRecord(func(r *records.Guest) { r.Spec.Machine = before }); err != nil {
 			t.Fatal(err)
 		}
-		if err := g.replaceDroppedMachineType(); err != nil || g.Spec().Machine != want {
+		if err := g.Starter.replaceDroppedMachineType(); err != nil || g.Spec().Machine != want {
 			t.Errorf("%s becomes %s: %v", before, g.Spec().Machine, err)
 		}
 	}

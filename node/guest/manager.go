@@ -68,7 +68,7 @@ func (a *Manager) Load() error {
 				continue
 			}
 			g := a.newGuest(row.Key, row.Value, local.Value, interruptedOperations(row.Value, a.host.Name))
-			g.removeTemporaryFiles()
+			removeTemporaryFiles(g.Guest)
 			a.Add(g)
 		}
 		return nil
@@ -132,7 +132,7 @@ func (a *Manager) WaitForQEMUAdoption(ctx context.Context, timeout time.Duration
 	defer cancel()
 	for _, g := range a.List() {
 		select {
-		case <-g.probed:
+		case <-g.adopter.probed:
 		case <-ctx.Done():
 			return
 		}
@@ -179,7 +179,7 @@ func (a *Manager) WaitForCleanup(ctx context.Context, uuid string) error {
 		return nil
 	}
 	select {
-	case <-g.cleaned:
+	case <-g.Removal.CleanupDone():
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -265,7 +265,7 @@ func (a *Manager) MergeRecord(uuid string, record records.Guest) {
 		}
 	case g != nil:
 		devices := g.Spec().Devices
-		g.reportLostChanges(record)
+		reportLostChanges(g.Guest, a.host.Journal, record)
 		if g.MergeRecord(record); !g.IsOwner() && !slices.Equal(devices, g.Spec().Devices) {
 			g.Secondary.RecheckHostPrerequisites()
 		}
@@ -337,7 +337,7 @@ func (a *Manager) loadOwner(g *Guest) {
 	err := a.host.DB.View(func(tx *store.Tx) error {
 		rows, err := records.Leases.List(tx, g.ID)
 		for _, row := range rows {
-			g.setLeaseRecord(row.Value)
+			setLeaseRecord(g.Guest, row.Value)
 		}
 		return err
 	})

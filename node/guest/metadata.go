@@ -23,11 +23,18 @@ type metadataInputs struct {
 	moved          string
 }
 
+// MetadataFile writes the file that describes a guest in its directory.
+type MetadataFile struct {
+	guest *state.Guest
+
+	lastMetadata metadataInputs // what the file was last written from; guarded by WithRecordWritesBlocked
+}
+
 // WriteGuestMetadataFiles updates the metadata file (records.GuestMetadataFile) in the directory of
 // every guest on this node.
 func (a *Manager) WriteGuestMetadataFiles(membership ClusterMembership) {
 	for _, g := range a.List() {
-		if err := g.WriteMetadataFile(membership); err != nil {
+		if err := g.Metadata.WriteMetadataFile(membership); err != nil {
 			g.Log.Warn("cannot write the label in the guest's directory", "error", err)
 		}
 	}
@@ -35,30 +42,31 @@ func (a *Manager) WriteGuestMetadataFiles(membership ClusterMembership) {
 
 // WriteMetadataFile writes the metadata file, which describes the guest whose files are in the
 // directory, if its content has changed. A guest without a directory has no metadata file.
-func (g *Guest) WriteMetadataFile(membership ClusterMembership) error {
+func (mf *MetadataFile) WriteMetadataFile(membership ClusterMembership) error {
+	g := mf.guest
 	return g.WithRecordWritesBlocked(func(s state.State) error {
 		record, local := s.Record(), s.LocalState()
 		inputs := metadataInputs{membership, record.Epoch, record.Version, local.Epoch, local.Replica, fmt.Sprint(local.Relocated, local.UserFiles)}
-		if s.Removed() || inputs == g.lastMetadata {
+		if s.Removed() || inputs == mf.lastMetadata {
 			return nil
 		}
 		if _, err := os.Stat(g.Layout.State); errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
-		err := g.metadataOf(s, membership).Write(g.Layout.State)
+		err := mf.metadataOf(s, membership).Write(g.Layout.State)
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
 		if err == nil {
-			g.lastMetadata = inputs
+			mf.lastMetadata = inputs
 		}
 		return err
 	})
 }
 
-func (g *Guest) metadataOf(s state.State, membership ClusterMembership) records.GuestMetadataFile {
+func (mf *MetadataFile) metadataOf(s state.State, membership ClusterMembership) records.GuestMetadataFile {
 	return records.GuestMetadataFile{
-		UUID: g.ID, Node: g.host.Name, Cluster: membership.Cluster, Peer: membership.Peer,
+		UUID: mf.guest.ID, Node: mf.guest.NodeName(), Cluster: membership.Cluster, Peer: membership.Peer,
 		Replica: s.LocalState().Replica, Epoch: s.LocalState().Epoch, Spec: s.Record().Spec,
 		Relocated: s.LocalState().Relocated, UserFiles: s.LocalState().UserFiles, InstantRestore: unfinishedRestore(s.Record()),
 		MarksReplication: true,
@@ -71,4 +79,15 @@ func unfinishedRestore(record records.Guest) *records.InstantRestore {
 		return &records.InstantRestore{Complete: true, Protection: *pending.Protection, OnCrash: pending.OnCrash, Failback: pending.Failback}
 	}
 	return record.InstantRestore
+}
+
+// LabelAsLeft records in the guest's directory that this node leaves the guest to its owner, so that `vm register` never
+// starts a second copy. It fails with os.ErrNotExist if there is no directory.
+func (mf *MetadataFile) LabelAsLeft() error {
+	g := mf.guest
+	return g.WithRecordWritesBlocked(func(s state.State) error {
+		label := mf.metadataOf(s, mf.lastMetadata.membership)
+		label.LeftTo = g.OwnerName()
+		return label.Write(g.Layout.State)
+	})
 }

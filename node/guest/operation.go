@@ -167,7 +167,7 @@ const endSyncTimeout = 2 * time.Second
 // agent that stops leaves it stored instead, because that may have cut the command short.
 func (o *Operation) end() (isKnown bool) {
 	g := o.all.guest
-	isDropped := g.State().Record().Operations.Has(o.record().Is) && !o.all.agent.IsAgentStopping() && o.drop() == nil
+	isDropped := g.State().Record().Operations.Has(o.record().Is) && !o.all.lifetime.IsAgentStopping() && o.drop() == nil
 	o.leave()
 
 	// A failover to a partner that knows only an earlier step would undo what the command is about to report.

@@ -17,27 +17,18 @@ import (
 // Operations keeps the operations on one guest apart. It knows what this agent is doing; the guest's record has what must outlast
 // the agent.
 type Operations struct {
-	guest   *state.Guest
-	steps   *stepLock
-	peers   recordSyncer
-	pools   *pool.Manager
-	journal *events.Journal
-	agent   agentLifetime
+	guest    *state.Guest
+	steps    *stepLock
+	peers    recordSyncer
+	pools    *pool.Manager
+	journal  *events.Journal
+	lifetime agentLifetime
 
 	mu     sync.Mutex
 	active []*Operation
 	// interrupted holds the operations that the previous agent has left, until they are recovered.
 	interrupted operation.List
 }
-
-// recordSyncer passes this node's records to another. Peers implements it.
-type recordSyncer interface {
-	IsReachable(node string) bool
-	SyncWith(ctx context.Context, node string) error
-}
-
-// agentLifetime tells the end of the agent from the end of a guest's role. The Manager implements it.
-type agentLifetime interface{ IsAgentStopping() bool }
 
 // settleTimeout is how long a command waits for a state that is about to end, so that a script's next command is not refused.
 const settleTimeout = 3 * time.Second

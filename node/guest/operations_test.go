@@ -103,12 +103,12 @@ func TestBackgroundWorkGivesWay(t *testing.T) {
 	}
 	context.AfterFunc(copying, func() { background.end() })
 	snapshot := admit(t, g, operation.Snapshot)
-	if g.BeginBackgroundResync(t.Context(), func() error { return nil }) != nil {
+	if g.Replica.BeginBackgroundResync(t.Context(), func() error { return nil }) != nil {
 		t.Fatal("background work begins beside a command")
 	}
 	snapshot.end()
 
-	resync := g.BeginBackgroundResync(t.Context(), func() error { return nil }) // the partner never answers
+	resync := g.Replica.BeginBackgroundResync(t.Context(), func() error { return nil }) // the partner never answers
 	if resync == nil || !g.State().MigratingOffline() {
 		t.Fatal("the resync of a stopped guest does not block starts")
 	}

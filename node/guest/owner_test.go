@@ -44,9 +44,9 @@ func TestFullDiskRetriesResume(t *testing.T) {
 		if first == nil || first.Method != scheduler.Resume {
 			t.Fatalf("%s: the first start is %+v", c.name, first)
 		}
-		g.attempt = first
+		g.Starter.attempt = first
 		began := time.Now()
-		g.handleStartError(c.err)
+		g.Starter.handleStartError(c.err)
 		failed := time.Now()
 		held := g.State()
 		if waits := held.NoStartBefore().After(began); waits != c.waits || held.NoStartBefore().After(failed.Add(2*time.Second)) {

@@ -186,7 +186,7 @@ func (p *StartPlanner) failBack(ctx context.Context, a scheduler.StartFailback) 
 
 // moveHome moves a guest to its home node without a shutdown.
 func (p *StartPlanner) moveHome(ctx context.Context, g *Guest, home string) error {
-	err := g.checkKeepsRoomOn(home)
+	err := g.Space.checkKeepsRoomOn(home)
 	if err != nil {
 		return err
 	}
@@ -194,7 +194,7 @@ func (p *StartPlanner) moveHome(ctx context.Context, g *Guest, home string) erro
 	if g.State().Record().OwnProtection().Level == specs.ProtectRestart {
 		return p.MigrateHome(ctx, g, home)
 	}
-	return g.SwitchOver(ctx)
+	return g.Switchover.SwitchOver(ctx)
 }
 
 // observe queues events for changes of the other nodes and of the alarms.

@@ -201,20 +201,21 @@ func interruptedOperations(record records.Guest, node string) (list operation.Li
 
 // cleanUpAsFormerOwner does this host's part of the operations that were interrupted here before another node took the guest
 // over. That node may never have learned of them.
-func (g *Guest) cleanUpAsFormerOwner(ctx context.Context) {
+func (all *Operations) cleanUpAsFormerOwner(ctx context.Context, disks *RemovedDisks) {
+	g := all.guest
 	if g.State().Owner() == "" {
 		return
 	}
-	for _, op := range g.Operations.takeInterrupted(func(operation.Record) bool { return true }) {
+	for _, op := range all.takeInterrupted(func(operation.Record) bool { return true }) {
 		text := fmt.Sprintf("%s, and node %s has taken the guest over; `vmctl vm show %s` shows whether it has taken effect",
 			describeInterrupted(op, g.Name()), g.OwnerName(), g.Name())
-		g.host.Journal.Record(events.Warning, "operation-interrupted", g.Name(), text)
+		all.journal.Record(events.Warning, "operation-interrupted", g.Name(), text)
 		if op.Kind != operation.AddDisk && op.Kind != operation.RemoveDisk {
 			continue
 		}
-		op = g.Operations.withPathNow(op)
-		if op.DeletesFile = op.DeletesFile && !g.isSharedFile(op.File); !HasDisk(g.Spec(), op.Disk) { // only the owner's spec is certainly current
-			if err := g.DisposeOfDisk(ctx, operation.As[operation.DiskFileParams](op)); err != nil {
+		op = all.withPathNow(op)
+		if op.DeletesFile = op.DeletesFile && !disks.isSharedFile(op.File); !HasDisk(g.Spec(), op.Disk) { // only the owner's spec is certainly current
+			if err := disks.DisposeOfDisk(ctx, operation.As[operation.DiskFileParams](op)); err != nil {
 				g.Log.Error("cannot finish the removal of a disk", "error", err)
 			}
 		}

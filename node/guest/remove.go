@@ -15,7 +15,9 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/model"
 	"vmctl/node/operation"
+	"vmctl/node/pool"
 	"vmctl/node/records"
+	"vmctl/node/replication"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/store"
@@ -23,6 +25,39 @@ import (
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
+
+// Removal marks a guest as removed, and deletes what this node has of it.
+type Removal struct {
+	guest       *state.Guest
+	metadata    leftLabeler
+	adopter     leftoverKiller
+	secondary   *replication.Secondary
+	replication postCopyMemoryRemover
+	planner     StartPlannerEventSink
+	db          *store.DB
+	pools       *pool.Manager
+	platform    *vm.Platform
+	journal     *events.Journal
+	alarms      *events.Alarms
+
+	report  model.Removal // the files that were deleted and left; set by clean
+	cleaned chan struct{} // closed when the cleanup has finished
+}
+
+// leftLabeler is what a Removal needs of *MetadataFile.
+type leftLabeler interface {
+	LabelAsLeft() error
+}
+
+// leftoverKiller is what a Removal needs of *adopter.
+type leftoverKiller interface {
+	killLeftover(ctx context.Context, reason string)
+}
+
+// postCopyMemoryRemover is what a Removal needs of *replication.Service.
+type postCopyMemoryRemover interface {
+	RemovePostCopyMemory(guestID string) error
+}
 
 // FinishRemoval completes an interrupted removal of a guest that this node owns. In that case a
 // previous agent marked the guest's lease record as Gone, but exited before it marked the guest
@@ -32,19 +67,20 @@ func (a *Manager) FinishRemoval(leaseRecord ha.GuestRecord) error {
 	if g == nil || !leaseRecord.Gone || !g.IsOwner() {
 		return nil
 	}
-	return g.Remove()
+	return g.Removal.Remove()
 }
 
 // FinishRemovalWithoutLease completes this node's stored removal of a guest whose lease record is already erased.
-func (g *Guest) FinishRemovalWithoutLease() error {
-	if !g.State().Record().Operations.Has(func(op operation.Record) bool { return op.Kind == operation.Remove && op.Node == g.host.Name }) {
+func (rm *Removal) FinishRemovalWithoutLease() error {
+	if !rm.guest.State().Record().Operations.Has(func(op operation.Record) bool { return op.Kind == operation.Remove && op.Node == rm.guest.NodeName() }) {
 		return nil
 	}
-	return g.Remove()
+	return rm.Remove()
 }
 
 // Remove deletes the guest permanently, on all nodes. The guest must not be running.
-func (g *Guest) Remove() error {
+func (rm *Removal) Remove() error {
+	g := rm.guest
 	if err := g.UpdateRecord(func(r *records.Guest) { r.Removed, r.Run = true, false }); err != nil {
 		return fmt.Errorf("remove %s: %w", g.Name(), err)
 	}
@@ -53,32 +89,33 @@ func (g *Guest) Remove() error {
 }
 
 // clean deletes the local processes, files and records of a removed guest.
-func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
-	defer close(g.cleaned)
-	g.Secondary.Standby.Stop("the guest was removed")
-	g.Secondary.Close()
-	g.killLeftover(ctx, "the guest was removed")
+func (rm *Removal) clean(ctx context.Context, onRemoved func()) {
+	g := rm.guest
+	defer close(rm.cleaned)
+	rm.secondary.Standby.Stop("the guest was removed")
+	rm.secondary.Close()
+	rm.adopter.killLeftover(ctx, "the guest was removed")
 	if ctx.Err() != nil {
 		return // the next agent finishes the cleanup
 	}
-	onRemoved(g)
-	g.host.Planner.Submit(scheduler.GuestRemoved{ID: ha.GuestID(g.ID)})
-	g.host.Alarms.ClearGuestAlarms(g.Name())
+	onRemoved()
+	rm.planner.Submit(scheduler.GuestRemoved{ID: ha.GuestID(g.ID)})
+	rm.alarms.ClearGuestAlarms(g.Name())
 	if g.State().LeftCluster() {
-		g.reportOrphanedFiles()
+		rm.reportOrphanedFiles()
 		return
 	}
 	// Remove the metadata file first, so that leftover files do not look like a guest. Blocking
 	// record writes also keeps WriteMetadataFile from recreating the file meanwhile.
 	err := g.WithRecordWritesBlocked(func(state.State) error { return records.RemoveGuestMetadataFile(g.Layout.State) })
-	err = errors.Join(err, g.deleteFiles())
+	err = errors.Join(err, rm.deleteFiles())
 	if err != nil {
-		g.host.Journal.Record(events.Warning, "guest-files", g.Name(), "cannot delete all files of a removed guest: "+err.Error())
+		rm.journal.Record(events.Warning, "guest-files", g.Name(), "cannot delete all files of a removed guest: "+err.Error())
 	}
 	if errors.Is(err, errNotPreserved) {
 		return // the next agent tries again, and must know what to leave
 	}
-	err = g.host.DB.Update(func(tx *store.Tx) error {
+	err = rm.db.Update(func(tx *store.Tx) error {
 		return errors.Join(
 			records.LocalStates.DeleteIfExists(tx, g.ID),
 			records.Verifications.DeleteIfExists(tx, g.ID),
@@ -90,20 +127,11 @@ func (g *Guest) clean(ctx context.Context, onRemoved func(*Guest)) {
 	}
 }
 
-// LabelAsLeft records in the guest's directory that this node leaves the guest to its owner, so that `vm register` never
-// starts a second copy. It fails with os.ErrNotExist if there is no directory.
-func (g *Guest) LabelAsLeft() error {
-	return g.WithRecordWritesBlocked(func(s state.State) error {
-		label := g.metadataOf(s, g.lastMetadata.membership)
-		label.LeftTo = g.OwnerName()
-		return label.Write(g.Layout.State)
-	})
-}
-
 // reportOrphanedFiles writes the metadata file and logs the files of a guest that this node dropped
 // when it left the cluster.
-func (g *Guest) reportOrphanedFiles() {
-	err := g.LabelAsLeft()
+func (rm *Removal) reportOrphanedFiles() {
+	g := rm.guest
+	err := rm.metadata.LabelAsLeft()
 	if errors.Is(err, os.ErrNotExist) {
 		return
 	}
@@ -116,39 +144,40 @@ func (g *Guest) reportOrphanedFiles() {
 	}
 	text := fmt.Sprintf("%s belongs to node %s, and this node has forgotten it; its files stay in %s until you delete them",
 		g.Name(), g.OwnerName(), strings.Join(files, ", "))
-	g.host.Journal.Record(events.Warning, "guest-left", g.Name(), text)
+	rm.journal.Record(events.Warning, "guest-left", g.Name(), text)
 }
 
 // RemovalReport returns the files that the guest's removal deleted on this node, and those that it
 // left. The result is valid once the channel from CleanupDone is closed.
-func (g *Guest) RemovalReport() model.Removal { return g.removal }
+func (rm *Removal) RemovalReport() model.Removal { return rm.report }
 
 var errNotPreserved = errors.New("the disks that must stay are not set aside, which the agent tries again when it starts")
 
 // deleteFiles deletes the local files of a removed guest. It leaves the disk files that the user
 // supplied (path=). If such a disk's current data is in another file, that file is left too.
-func (g *Guest) deleteFiles() error {
-	left, err := g.preserveDisks()
-	g.removal = model.Removal{Left: left}
+func (rm *Removal) deleteFiles() error {
+	g := rm.guest
+	left, err := rm.preserveDisks()
+	rm.report = model.Removal{Left: left}
 	if err != nil {
-		g.removal.Left = append(left, g.removalFile(g.Layout.State, "all files of the guest: "+events.JoinLines(err.Error())))
+		rm.report.Left = append(left, rm.removalFile(g.Layout.State, "all files of the guest: "+events.JoinLines(err.Error())))
 		return fmt.Errorf("%w: %w", errNotPreserved, err)
 	}
-	toDelete, unreachable := g.managedFiles()
-	g.removal.Left = append(g.removal.Left, unreachable...)
+	toDelete, unreachable := rm.managedFiles()
+	rm.report.Left = append(rm.report.Left, unreachable...)
 	err = errors.Join(
-		g.deleteSharedDisks(),
-		g.Secondary.RemoveReplica(),
-		g.host.replication.RemovePostCopyMemory(g.ID),
-		g.Secondary.RemoveRelocatedAndDivergedDisks(),
-		vm.CleanUpAfterExit(g.host.Platform, g.Spec(), g.Layout, false),
+		rm.deleteSharedDisks(),
+		rm.secondary.RemoveReplica(),
+		rm.replication.RemovePostCopyMemory(g.ID),
+		rm.secondary.RemoveRelocatedAndDivergedDisks(),
+		vm.CleanUpAfterExit(*rm.platform, g.Spec(), g.Layout, false),
 		vm.RemoveGuestFiles(g.Layout),
 	)
 	for _, f := range toDelete {
 		if disk.IsMissing(f.Path) {
-			g.removal.Deleted = append(g.removal.Deleted, f)
+			rm.report.Deleted = append(rm.report.Deleted, f)
 		} else {
-			g.removal.Left = append(g.removal.Left, g.removalFile(f.Path, f.What+", which could not be deleted"))
+			rm.report.Left = append(rm.report.Left, rm.removalFile(f.Path, f.What+", which could not be deleted"))
 		}
 	}
 	if len(left) > 0 {
@@ -156,21 +185,22 @@ func (g *Guest) deleteFiles() error {
 		for _, f := range left {
 			texts = append(texts, f.String())
 		}
-		g.host.Journal.Record(events.Info, "files-left", g.Name(), fmt.Sprintf("the removal of %s left %s", g.Name(), strings.Join(texts, " and ")))
+		rm.journal.Record(events.Info, "files-left", g.Name(), fmt.Sprintf("the removal of %s left %s", g.Name(), strings.Join(texts, " and ")))
 	}
 	return err
 }
 
 // deleteSharedDisks deletes the shared disks if this is the node that has removed the guest.
-func (g *Guest) deleteSharedDisks() (failures error) {
+func (rm *Removal) deleteSharedDisks() (failures error) {
+	g := rm.guest
 	for _, d := range g.Spec().SharedDisks() {
-		if g.isSpared(d) {
+		if rm.isSpared(d) {
 			continue
 		}
-		file := g.removalFile(g.DiskFile(d).Path, "shared disk "+d.Name)
+		file := rm.removalFile(g.DiskFile(d).Path, "shared disk "+d.Name)
 		deleted := g.State().LocalState().DeletesShared
 		if deleted {
-			left, err := g.host.Pools.Delete(context.Background(), file.Path)
+			left, err := rm.pools.Delete(context.Background(), file.Path)
 			if deleted, failures = err == nil && left == "", errors.Join(failures, err); err != nil {
 				file.What += ", which could not be deleted: " + events.JoinLines(err.Error())
 			} else if left != "" {
@@ -178,26 +208,27 @@ func (g *Guest) deleteSharedDisks() (failures error) {
 			}
 		}
 		if deleted {
-			g.removal.Deleted = append(g.removal.Deleted, file)
+			rm.report.Deleted = append(rm.report.Deleted, file)
 		} else {
-			g.removal.Left = append(g.removal.Left, file)
+			rm.report.Left = append(rm.report.Left, file)
 		}
 	}
 	return failures
 }
 
-func (g *Guest) removalFile(path, what string) model.RemovalFile {
-	return model.RemovalFile{Node: g.host.Name, Path: path, What: what}
+func (rm *Removal) removalFile(path, what string) model.RemovalFile {
+	return model.RemovalFile{Node: rm.guest.NodeName(), Path: path, What: what}
 }
 
-func (g *Guest) isSpared(d specs.Disk) bool {
-	return slices.Contains(g.State().LocalState().Spared, d.Name)
+func (rm *Removal) isSpared(d specs.Disk) bool {
+	return slices.Contains(rm.guest.State().LocalState().Spared, d.Name)
 }
 
 // preserveDisks protects the data of path= disks and of spared disks from deletion and returns the preserved files.
-func (g *Guest) preserveDisks() (left []model.RemovalFile, err error) {
+func (rm *Removal) preserveDisks() (left []model.RemovalFile, err error) {
+	g := rm.guest
 	st := g.State()
-	isPreserved := func(d specs.Disk) bool { return d.Path != "" || g.isSpared(d) }
+	isPreserved := func(d specs.Disk) bool { return d.Path != "" || rm.isSpared(d) }
 	if !slices.ContainsFunc(st.Record().Spec.Disks, isPreserved) {
 		return nil, nil
 	}
@@ -228,9 +259,9 @@ func (g *Guest) preserveDisks() (left []model.RemovalFile, err error) {
 			if err := checkpoint.DiscardUndoLogs(d.Path); err != nil {
 				return left, err
 			}
-			left = append(left, g.removalFile(d.Path, what))
+			left = append(left, rm.removalFile(d.Path, what))
 		}
-		if !current && !g.isSpared(d) || file.Path == d.Path || !d.IsShared() && g.isKnownMissing(context.Background(), file.Path) {
+		if !current && !rm.isSpared(d) || file.Path == d.Path || !d.IsShared() && isKnownMissing(context.Background(), rm.pools, file.Path) {
 			continue
 		}
 		path, err := g.MoveDiskFileOutOfGuestDir(d.Name, file)
@@ -241,7 +272,7 @@ func (g *Guest) preserveDisks() (left []model.RemovalFile, err error) {
 		if d.Path == "" {
 			what = fmt.Sprintf("disk %s, which a program may have changed after the guest had left this site; delete it if none has", d.Name)
 		}
-		left = append(left, g.removalFile(path, what))
+		left = append(left, rm.removalFile(path, what))
 		if err := g.UpdateLocalState(func(p *records.LocalState) { p.SetDiskFile(d.Name, vm.DiskFile{}) }); err != nil {
 			return left, err
 		}
@@ -250,8 +281,9 @@ func (g *Guest) preserveDisks() (left []model.RemovalFile, err error) {
 }
 
 // managedFiles returns the disks and diverged disks that a removal deletes, and the disks that it cannot reach.
-func (g *Guest) managedFiles() (files, unreachable []model.RemovalFile) {
-	pools := g.host.Pools
+func (rm *Removal) managedFiles() (files, unreachable []model.RemovalFile) {
+	g := rm.guest
+	pools := rm.pools
 	for _, d := range g.Spec().LocalDisks() {
 		path := g.DiskFile(d).Path
 		if path == d.Path {
@@ -259,17 +291,20 @@ func (g *Guest) managedFiles() (files, unreachable []model.RemovalFile) {
 		}
 		switch problem, inPool := pools.Unreachable(context.Background(), path), pools.Of(path) != ""; {
 		case problem != "" && inPool:
-			unreachable = append(unreachable, g.removalFile(path, fmt.Sprintf("disk %s, which will be deleted when its pool is back; %s", d.Name, problem)))
+			unreachable = append(unreachable, rm.removalFile(path, fmt.Sprintf("disk %s, which will be deleted when its pool is back; %s", d.Name, problem)))
 		case !disk.IsMissing(path):
-			files = append(files, g.removalFile(path, "disk "+d.Name))
+			files = append(files, rm.removalFile(path, "disk "+d.Name))
 		case !inPool && filepath.Dir(path) != g.Layout.DisksDir():
 			what := fmt.Sprintf("disk %s, which was not found; if its file system is not mounted, delete it yourself", d.Name)
-			unreachable = append(unreachable, g.removalFile(path, what))
+			unreachable = append(unreachable, rm.removalFile(path, what))
 		}
 	}
-	diverged, _ := g.Secondary.Diverged.List() // the deletion itself reports any error
+	diverged, _ := rm.secondary.Diverged.List() // the deletion itself reports any error
 	for _, k := range diverged {
-		files = append(files, g.removalFile(k.Path, fmt.Sprintf("diverged disks of epoch %d", k.Epoch)))
+		files = append(files, rm.removalFile(k.Path, fmt.Sprintf("diverged disks of epoch %d", k.Epoch)))
 	}
 	return files, unreachable
 }
+
+// CleanupDone returns a channel that is closed when the cleanup of a removed guest has finished.
+func (rm *Removal) CleanupDone() <-chan struct{} { return rm.cleaned }

@@ -27,7 +27,7 @@ func TestRemovalLeavesALockedDisk(t *testing.T) {
 		}
 	}
 	statetest.LockDir(t, dir)
-	left, err := g.preserveDisks()
+	left, err := g.Removal.preserveDisks()
 	if err != nil || len(left) != 1 || left[0].Path != moved.Path || g.DiskFile(g.Spec().Disks[0]) == moved {
 		t.Errorf("the removal would delete the disk, and leaves only %+v: %v", left, err)
 	}

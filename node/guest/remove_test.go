@@ -75,7 +75,7 @@ func TestLateRecordDoesNotRestoreRemovedGuest(t *testing.T) {
 	t.Parallel()
 	g := newTestGuest(t, "b")
 	late := g.State().Record()
-	if err := g.Remove(); err != nil {
+	if err := g.Removal.Remove(); err != nil {
 		t.Fatal(err)
 	}
 	manager := NewManager(g.host.NodeDeps)
@@ -89,7 +89,7 @@ func TestRemovalFreesPostCopyMemory(t *testing.T) {
 	g := newTestGuest(t, "b")
 	ram, store := filepath.Join(g.host.RAMDir, "ram"), postcopy.SourceRAMFileStore{Dir: g.host.RAMDir}
 	token := strings.Repeat("a", 32)
-	if err := errors.Join(os.WriteFile(ram, nil, 0o600), store.Stage(g.ID, token, ram), store.Commit(g.ID, token), g.Remove()); err != nil {
+	if err := errors.Join(os.WriteFile(ram, nil, 0o600), store.Stage(g.ID, token, ram), store.Commit(g.ID, token), g.Removal.Remove()); err != nil {
 		t.Fatal(err)
 	}
 	g.reconcile(t.Context(), func(*Guest) {})

@@ -14,7 +14,9 @@ import (
 
 	"vmctl/node/events"
 	"vmctl/node/operation"
+	"vmctl/node/pool"
 	"vmctl/node/records"
+	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
@@ -23,21 +25,36 @@ import (
 // A disk leaves the spec before its file is kept or deleted. The file is deleted only if a stored operation allows that.
 // Any other file of a disk that the guest lacks is kept, before a migration or the guest's removal deletes this node's files.
 
+// RemovedDisks keeps or deletes the files of the disks that a guest no longer has.
+type RemovedDisks struct {
+	guest     *state.Guest
+	steps     *stepLock
+	allGuests diskUsers
+	pools     *pool.Manager
+	journal   *events.Journal
+}
+
+// diskUsers knows the disk files of all guests. The Manager implements it.
+type diskUsers interface {
+	UsedDiskPaths(exceptID string) []string
+}
+
 // HasDisk reports whether a spec has a disk of the given name.
 func HasDisk(spec specs.Spec, name string) bool {
 	return slices.ContainsFunc(spec.Disks, func(d specs.Disk) bool { return d.Name == name })
 }
 
 // DisposeOfDisk deletes or keeps the file of a disk that an interrupted operation has removed, or has failed to add.
-func (g *Guest) DisposeOfDisk(ctx context.Context, op operation.Stored[operation.DiskFileParams]) error {
-	files, err := g.filesOfRemovedDisks()
+func (rd *RemovedDisks) DisposeOfDisk(ctx context.Context, op operation.Stored[operation.DiskFileParams]) error {
+	g := rd.guest
+	files, err := rd.filesOfRemovedDisks()
 	if err != nil {
 		return err
 	}
 	file := vm.DiskFile{Path: op.Params.File}
-	if op.Node != g.host.Name {
+	if op.Node != g.NodeName() {
 		// The former owner may have added the disk after all, and written to a shared file. A replica gets no write before the spec.
-		local, isShared := g.State().LocalState(), g.isSharedFile(op.Params.File)
+		local, isShared := g.State().LocalState(), rd.isSharedFile(op.Params.File)
 		if _, isUserFile := local.UserSuppliedDiskFile(op.Params.Disk); op.Kind == operation.AddDisk {
 			op.Params.DeletesFile = local.Replica && !isShared && !isUserFile
 		}
@@ -45,37 +62,38 @@ func (g *Guest) DisposeOfDisk(ctx context.Context, op operation.Stored[operation
 			file = files[op.Params.Disk]
 		}
 	}
-	if op.Params.DeletesFile && file.Path != "" && !slices.Contains(g.host.guests.UsedDiskPaths(""), file.Path) {
+	if op.Params.DeletesFile && file.Path != "" && !slices.Contains(rd.allGuests.UsedDiskPaths(""), file.Path) {
 		if err := g.DeleteDiskFile(file.Path); err != nil {
 			return err
 		}
-		if err := g.ForgetDiskFile(op.Params.Disk, file); err != nil {
+		if err := rd.ForgetDiskFile(op.Params.Disk, file); err != nil {
 			return err
 		}
 	}
-	return g.KeepRemovedDisks(ctx)
+	return rd.KeepRemovedDisks(ctx)
 }
 
-func (g *Guest) isSharedFile(path string) bool {
-	return path != "" && g.host.Pools.IsShared(g.host.Pools.Of(path))
+func (rd *RemovedDisks) isSharedFile(path string) bool {
+	return path != "" && rd.pools.IsShared(rd.pools.Of(path))
 }
 
 // KeepDiskFile moves the file of a disk that the guest does not have to where no operation on the guest
 // touches it. It logs and returns a message with the new path.
-func (g *Guest) KeepDiskFile(diskName string, file vm.DiskFile) (text string, err error) {
+func (rd *RemovedDisks) KeepDiskFile(diskName string, file vm.DiskFile) (text string, err error) {
+	g := rd.guest
 	path, err := g.MoveDiskFileOutOfGuestDir(diskName, file)
 	if err != nil {
 		return "", err
 	}
-	text = fmt.Sprintf("the data of disk %s of %s is kept in %s on node %s until you delete it", diskName, g.Name(), path, g.host.Name)
-	g.host.Journal.Record(events.Info, "disk-removed", g.Name(), text)
-	g.host.Journal.Flush()
+	text = fmt.Sprintf("the data of disk %s of %s is kept in %s on node %s until you delete it", diskName, g.Name(), path, g.NodeName())
+	rd.journal.Record(events.Info, "disk-removed", g.Name(), text)
+	rd.journal.Flush()
 	return text, nil
 }
 
 // ForgetDiskFile drops every reference to the file of a removed disk, so that no cleanup deletes it.
-func (g *Guest) ForgetDiskFile(diskName string, file vm.DiskFile) error {
-	return g.UpdateLocalState(func(p *records.LocalState) {
+func (rd *RemovedDisks) ForgetDiskFile(diskName string, file vm.DiskFile) error {
+	return rd.guest.UpdateLocalState(func(p *records.LocalState) {
 		p.SetDiskFile(diskName, vm.DiskFile{})
 		p.Unused = slices.DeleteFunc(slices.Clone(p.Unused), func(path string) bool { return path == file.Path })
 	})
@@ -83,35 +101,36 @@ func (g *Guest) ForgetDiskFile(diskName string, file vm.DiskFile) error {
 
 // KeepRemovedDisks keeps the files of all disks whose removal was interrupted. The caller must hold
 // the step lock, because a disk that is being added is not in the spec either.
-func (g *Guest) KeepRemovedDisks(ctx context.Context) error {
-	files, err := g.filesOfRemovedDisks()
+func (rd *RemovedDisks) KeepRemovedDisks(ctx context.Context) error {
+	files, err := rd.filesOfRemovedDisks()
 	for name, file := range files {
 		var failed error
-		if !g.isKnownMissing(ctx, file.Path) {
-			_, failed = g.KeepDiskFile(name, file)
+		if !isKnownMissing(ctx, rd.pools, file.Path) {
+			_, failed = rd.KeepDiskFile(name, file)
 		}
 		if failed == nil {
-			failed = g.ForgetDiskFile(name, file)
+			failed = rd.ForgetDiskFile(name, file)
 		}
 		err = errors.Join(err, failed)
 	}
 	if err != nil {
-		return fmt.Errorf("keep the data of a disk that was removed from %s: %w", g.Name(), err)
+		return fmt.Errorf("keep the data of a disk that was removed from %s: %w", rd.guest.Name(), err)
 	}
 	return nil
 }
 
 // KeepRemovedDisksIfIdle calls KeepRemovedDisks unless a command holds the step lock, or a stored operation will.
-func (g *Guest) KeepRemovedDisksIfIdle(ctx context.Context) error {
-	if g.OwnedOperations().Has(operation.OfKind(operation.AddDisk, operation.RemoveDisk)) || !g.steps.tryLock() {
+func (rd *RemovedDisks) KeepRemovedDisksIfIdle(ctx context.Context) error {
+	if rd.guest.OwnedOperations().Has(operation.OfKind(operation.AddDisk, operation.RemoveDisk)) || !rd.steps.tryLock() {
 		return nil
 	}
-	defer g.steps.unlock()
-	return g.KeepRemovedDisks(ctx)
+	defer rd.steps.unlock()
+	return rd.KeepRemovedDisks(ctx)
 }
 
 // filesOfRemovedDisks returns, by disk name, this node's files of disks that the spec does not list.
-func (g *Guest) filesOfRemovedDisks() (map[string]vm.DiskFile, error) {
+func (rd *RemovedDisks) filesOfRemovedDisks() (map[string]vm.DiskFile, error) {
+	g := rd.guest
 	entries, err := os.ReadDir(g.Layout.DisksDir()) // before the state, which lists a new file before it is created
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -143,11 +162,11 @@ func (g *Guest) filesOfRemovedDisks() (map[string]vm.DiskFile, error) {
 
 // isKnownMissing reports whether a file is absent from storage that works. It does not wait for dead
 // storage, which must not keep a starting agent from its guest.
-func (g *Guest) isKnownMissing(ctx context.Context, path string) bool {
+func isKnownMissing(ctx context.Context, pools *pool.Manager, path string) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Second/2)
 	defer cancel()
 	missing, _ := disk.WithinDeadline(ctx, path, func() (bool, error) {
-		return g.host.Pools.Unreachable(ctx, path) == "" && disk.IsMissing(path), nil // in this order, because the check activates thin volumes
+		return pools.Unreachable(ctx, path) == "" && disk.IsMissing(path), nil // in this order, because the check activates thin volumes
 	})
 	return missing
 }

@@ -22,13 +22,38 @@ import (
 	"vmctl/vm/specs"
 )
 
-// SnapshotRestorer groups the methods that restore a guest from a snapshot.
-type SnapshotRestorer struct{ *Guest }
+// SnapshotRestorer restores a guest from a snapshot.
+type SnapshotRestorer struct {
+	guest     *state.Guest
+	lease     leaseClient
+	capturer  pageHashSource
+	runner    *run.Runner
+	platform  *vm.Platform
+	snapshots *snapshot.LocalStore
+	agent     backupOpener
+	journal   *events.Journal
+	ramDir    string
+
+	// Only the guest's goroutine uses these fields.
+	retainedAt   time.Time  // when QEMU's RAM file and taps were kept for a restore, or zero
+	retainedTaps specs.Spec // spec of those taps
+}
+
+// pageHashSource is what a SnapshotRestorer needs of *replication.SnapshotCapturer.
+type pageHashSource interface {
+	LastSnapshotPageHashes() *memory.SnapshotPageHashes
+}
+
+// backupOpener is what a SnapshotRestorer needs of the Agent.
+type backupOpener interface {
+	OpenBackupStore(ctx context.Context, target string) (*snapshot.Store, error)
+}
 
 // startPending carries out the guest's pending snapshot restore, if there is one, and returns the
 // resumed machine. It returns nil if the caller must boot the guest: there is no restore, or the
 // snapshot's memory is absent or unusable.
-func (g SnapshotRestorer) startPending(ctx context.Context) (*state.Machine, error) {
+func (sr *SnapshotRestorer) startPending(ctx context.Context) (*state.Machine, error) {
+	g := sr.guest
 	st := g.State()
 	restore := st.PendingRestore()
 	if restore == nil {
@@ -37,14 +62,14 @@ func (g SnapshotRestorer) startPending(ctx context.Context) (*state.Machine, err
 		}
 		return nil, nil
 	}
-	if err := g.applyDisks(*restore); err != nil {
+	if err := sr.applyDisks(*restore); err != nil {
 		return nil, err
 	}
 	if !restore.Memory {
 		return nil, nil
 	}
 	began := time.Now()
-	m, err := g.resume(ctx, *restore)
+	m, err := sr.resume(ctx, *restore)
 	if ctx.Err() != nil || errors.Is(err, run.ErrNoLease) || errors.Is(err, vm.ErrMissingPrerequisite) || errors.Is(err, vm.ErrNoSpace) {
 		return nil, err // not the snapshot's fault, so keep the restore pending
 	}
@@ -52,17 +77,18 @@ func (g SnapshotRestorer) startPending(ctx context.Context) (*state.Machine, err
 	if err != nil {
 		text := fmt.Sprintf("%s boots from the disks of snapshot %s, because its memory cannot be used: %s",
 			name, restore.Name, events.JoinLines(err.Error()))
-		g.host.Journal.Record(events.Warning, "snapshot-booted", name, text)
+		sr.journal.Record(events.Warning, "snapshot-booted", name, text)
 		return nil, g.UpdateLocalState(func(p *records.LocalState) { p.Restore, p.Resuming = nil, "" })
 	}
 	text := fmt.Sprintf("%s resumed from snapshot %s in %d ms", name, restore.Name, time.Since(began).Milliseconds())
-	g.host.Journal.Record(events.Info, "guest-restored", name, text)
+	sr.journal.Record(events.Info, "guest-restored", name, text)
 	return m, nil
 }
 
 // applyDisks installs the snapshot's spec and disks in the stopped guest. It is idempotent. For a
 // snapshot without memory, this completes the restore.
-func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
+func (sr *SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
+	g := sr.guest
 	epoch := g.State().Epoch()
 	if err := g.Ledger().Invalidate("the disks were restored from snapshot " + restore.Name); err != nil {
 		return fmt.Errorf("restore %s: %w", g.Name(), err)
@@ -84,7 +110,7 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 	})
 	if err == nil && len(replaced) > 0 {
 		text := fmt.Sprintf("snapshot %s of %s replaces the pending changes of its %s", restore.Name, g.Name(), strings.Join(replaced, " and "))
-		g.host.Journal.Record(events.Warning, "guest-changed", g.Name(), text)
+		sr.journal.Record(events.Warning, "guest-changed", g.Name(), text)
 	}
 	if err == nil {
 		err = g.UpdateLocalState(func(p *records.LocalState) {
@@ -101,10 +127,10 @@ func (g SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 // finishInterrupted completes an interrupted snapshot restore of a guest that is meant to stay
 // stopped. Such a guest may already have the snapshot's spec while some of its disks are still the
 // old ones. Shared disks wait for the next start, because this node may have lost them to the partner meanwhile.
-func (g SnapshotRestorer) finishInterrupted() error {
-	st := g.State()
-	if restore := st.PendingRestore(); restore != nil && !st.InPlannedStop() && !st.ShouldRun() && !g.Spec().HasSharedDisks() {
-		return g.applyDisks(*restore)
+func (sr *SnapshotRestorer) finishInterrupted() error {
+	st := sr.guest.State()
+	if restore := st.PendingRestore(); restore != nil && !st.InPlannedStop() && !st.ShouldRun() && !sr.guest.Spec().HasSharedDisks() {
+		return sr.applyDisks(*restore)
 	}
 	return nil
 }
@@ -112,13 +138,13 @@ func (g SnapshotRestorer) finishInterrupted() error {
 // readMemory writes the snapshot's memory to file. It returns whether the guest was running, the
 // capture time and the device state. live is a memory mapping of file if the file still holds the
 // guest's previous memory, and nil otherwise.
-func (g SnapshotRestorer) readMemory(
+func (sr *SnapshotRestorer) readMemory(
 	ctx context.Context, from records.PendingRestore, file *memory.WritableImage, live *memory.Image,
 ) (wasRunning bool, captured time.Time, devices []byte, err error) {
-	open := g.host.Snapshots.Open
+	open := sr.snapshots.Open
 	if from.Target != "" {
 		open = func(ctx context.Context) (*snapshot.Store, error) {
-			return g.host.Agent.OpenBackupStore(ctx, from.Target)
+			return sr.agent.OpenBackupStore(ctx, from.Target)
 		}
 	}
 	snapshots, err := open(ctx)
@@ -129,15 +155,15 @@ func (g SnapshotRestorer) readMemory(
 	if err != nil {
 		return false, captured, nil, err
 	}
-	devices, err = snapshots.RestoreMemory(ctx, from.Snapshot, file, int64(g.Spec().MemoryFileSize()), g.memoryBaseline(ctx, live))
+	devices, err = snapshots.RestoreMemory(ctx, from.Snapshot, file, int64(sr.guest.Spec().MemoryFileSize()), sr.memoryBaseline(ctx, live))
 	return snap.RunState == string(vm.StateRunning), snap.Time, devices, err
 }
 
 // memoryBaseline returns which pages of live, the RAM of the guest's previous QEMU, have changed
 // since the guest's last snapshot. A restore uses that to skip pages that are already correct. It
 // returns nil if the changes are unknown.
-func (g SnapshotRestorer) memoryBaseline(ctx context.Context, live *memory.Image) *snapshot.IncrementalMemoryRestoreBase {
-	last := g.Primary.Capturer.LastSnapshotPageHashes()
+func (sr *SnapshotRestorer) memoryBaseline(ctx context.Context, live *memory.Image) *snapshot.IncrementalMemoryRestoreBase {
+	last := sr.capturer.LastSnapshotPageHashes()
 	if live == nil || last == nil {
 		return nil
 	}
@@ -151,19 +177,19 @@ func (g SnapshotRestorer) memoryBaseline(ctx context.Context, live *memory.Image
 // openMemoryFile opens the file that will back the guest's memory. If the file of the guest's
 // previous QEMU process was kept, it is reused, because most pages are usually unchanged. Otherwise
 // a new file is created.
-func (g SnapshotRestorer) openMemoryFile() (file *memory.WritableImage, reused bool, err error) {
-	path, size := g.Layout.RAMPath(), int64(g.Spec().MemoryFileSize())
+func (sr *SnapshotRestorer) openMemoryFile() (file *memory.WritableImage, reused bool, err error) {
+	path, size := sr.guest.Layout.RAMPath(), int64(sr.guest.Spec().MemoryFileSize())
 	allocated := int64(0)
-	if !g.retainedAt.IsZero() {
-		g.retainedAt = time.Time{}
+	if !sr.retainedAt.IsZero() {
+		sr.retainedAt = time.Time{}
 		if file, err := memory.OpenWritableImage(path, size); err == nil {
-			if allocated, err = memory.AllocatedBytes(path); err == nil && g.checkMemorySpace(size-allocated) == nil {
+			if allocated, err = memory.AllocatedBytes(path); err == nil && sr.checkMemorySpace(size-allocated) == nil {
 				return file, true, nil
 			}
 			_ = file.Close()
 		}
 	}
-	if err := errors.Join(removeIfExists(path), g.checkMemorySpace(size)); err != nil {
+	if err := errors.Join(removeIfExists(path), sr.checkMemorySpace(size)); err != nil {
 		return nil, false, err
 	}
 	file, err = memory.CreateImage(path, size)
@@ -171,10 +197,10 @@ func (g SnapshotRestorer) openMemoryFile() (file *memory.WritableImage, reused b
 }
 
 // checkMemorySpace returns an error unless the RAM directory has size bytes free.
-func (g SnapshotRestorer) checkMemorySpace(size int64) error {
-	free, err := disk.FreeSpace(g.host.RAMDir)
+func (sr *SnapshotRestorer) checkMemorySpace(size int64) error {
+	free, err := disk.FreeSpace(sr.ramDir)
 	if err == nil && free < size {
-		err = fmt.Errorf("%w: the memory of %s needs %v, %v are free at %s", vm.ErrNoSpace, g.Name(), specs.Size(size), specs.Size(free), g.host.RAMDir)
+		err = fmt.Errorf("%w: the memory of %s needs %v, %v are free at %s", vm.ErrNoSpace, sr.guest.Name(), specs.Size(size), specs.Size(free), sr.ramDir)
 	}
 	return err
 }
@@ -185,28 +211,42 @@ const retainTimeout = 10 * time.Second
 
 // cleanUpAfterExit cleans up after QEMU has exited. If an unprotected guest is about to be restored from a
 // snapshot with memory, its memory file and taps are retained briefly for reuse.
-func (g *Guest) cleanUpAfterExit() {
+func (sr *SnapshotRestorer) cleanUpAfterExit() {
+	g := sr.guest
 	st := g.State()
 	restore, protected := st.PendingRestore(), st.Record().Spec.Protection.Level != specs.ProtectNone
 	if restore != nil && restore.Memory && !protected && sameTaps(restore.Spec, st.Record().Spec) {
-		g.retainedAt, g.retainedTaps = time.Now(), restore.Spec
-		g.host.runner.RemoveReplicationFiles(g.Guest)
+		sr.retainedAt, sr.retainedTaps = time.Now(), restore.Spec
+		sr.runner.RemoveReplicationFiles(g)
 		if err := removeIfExists(g.Layout.GuardConfigPath()); err != nil { // a leftover configuration would make adopt look for a running guard
 			g.Log.Warn("cannot remove the guard configuration of the stopped guest", "error", err)
 		}
 		return
 	}
-	g.host.runner.CleanUpAfterExit(g.Guest)
+	sr.runner.CleanUpAfterExit(g)
 }
 
 // cleanUpRetained removes the memory file and tap devices that were kept for a restore, if no restore
 // has used them.
-func (g *Guest) cleanUpRetained() {
-	if !g.retainedAt.IsZero() {
-		g.retainedAt = time.Time{}
-		g.host.runner.CleanUpAfterExit(g.Guest)
+func (sr *SnapshotRestorer) cleanUpRetained() {
+	if !sr.retainedAt.IsZero() {
+		sr.retainedAt = time.Time{}
+		sr.runner.CleanUpAfterExit(sr.guest)
 	}
 }
+
+// cleanUpIfExpired is like cleanUpRetained, once retainTimeout has passed.
+func (sr *SnapshotRestorer) cleanUpIfExpired() {
+	if time.Since(sr.retainedAt) > retainTimeout {
+		sr.cleanUpRetained()
+	}
+}
+
+// isRetaining reports whether a memory file and taps wait for a restore.
+func (sr *SnapshotRestorer) isRetaining() bool { return !sr.retainedAt.IsZero() }
+
+// forgetRetained follows a start, whose QEMU uses whatever was kept.
+func (sr *SnapshotRestorer) forgetRetained() { sr.retainedAt = time.Time{} }
 
 func removeIfExists(path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -218,7 +258,8 @@ func removeIfExists(path string) error {
 // Restore restores the guest, which this node must own, from a snapshot whose disks are already on
 // this node. A running guest is killed first. A stopped guest stays stopped if the snapshot has no
 // memory.
-func (g SnapshotRestorer) Restore(ctx context.Context, restore records.PendingRestore) error {
+func (sr *SnapshotRestorer) Restore(ctx context.Context, restore records.PendingRestore) error {
+	g := sr.guest
 	g.BeginPlannedStop(StartTimeout)
 	defer g.EndPlannedStop(true)
 	m, err := g.WaitForStart(ctx)
@@ -228,7 +269,7 @@ func (g SnapshotRestorer) Restore(ctx context.Context, restore records.PendingRe
 	// The replica is normally marked outdated at boot, but a guest that stays stopped does not
 	// boot. Without this step, a migration or failover would use the disks from before the restore.
 	if !g.ShouldRun() {
-		if err := g.OutdatePeerReplica(ctx, g.host.Core); err != nil {
+		if err := sr.lease.outdateReplica(ctx); err != nil {
 			return err
 		}
 	}
@@ -256,18 +297,19 @@ func (g SnapshotRestorer) Restore(ctx context.Context, restore records.PendingRe
 	if restore.Memory || g.ShouldRun() {
 		return nil // the guest's goroutine finishes the restore
 	}
-	return g.applyDisks(restore)
+	return sr.applyDisks(restore)
 }
 
 // resume loads the snapshot's memory into a new QEMU process. The snapshot's disks must already be
 // installed. The restore stays pending until just before the guest continues, so the next agent can
 // repeat it if this agent dies.
-func (g SnapshotRestorer) resume(ctx context.Context, from records.PendingRestore) (*state.Machine, error) {
+func (sr *SnapshotRestorer) resume(ctx context.Context, from records.PendingRestore) (*state.Machine, error) {
+	g := sr.guest
 	st, ram := g.State(), g.Layout.RAMPath()
-	if err := g.host.Platform.CheckPrerequisites(g.Spec()); err != nil {
+	if err := sr.platform.CheckPrerequisites(g.Spec()); err != nil {
 		return nil, err
 	}
-	file, reused, err := g.openMemoryFile()
+	file, reused, err := sr.openMemoryFile()
 	if err != nil {
 		return nil, err
 	}
@@ -279,10 +321,10 @@ func (g SnapshotRestorer) resume(ctx context.Context, from records.PendingRestor
 	}
 	var captured time.Time
 	wasRunning, savedState := false, string(vm.StatePaused)
-	m, err := g.host.runner.StartFromSavedState(ctx, g.Guest.Guest, st.Epoch(), run.SavedState{
+	m, err := sr.runner.StartFromSavedState(ctx, g, st.Epoch(), run.SavedState{
 		RAM: ram, ShouldRun: func() bool { return wasRunning }, CapturedAt: func() time.Time { return captured },
 		LoadRAM: func(ctx context.Context) (devices []byte, err error) {
-			if wasRunning, captured, devices, err = g.readMemory(ctx, from, file, live); wasRunning {
+			if wasRunning, captured, devices, err = sr.readMemory(ctx, from, file, live); wasRunning {
 				savedState = string(vm.StateRunning)
 			}
 			return devices, err
@@ -294,7 +336,7 @@ func (g SnapshotRestorer) resume(ctx context.Context, from records.PendingRestor
 				g.UpdateLocalState(func(p *records.LocalState) { p.Restore, p.Resuming = nil, savedState }),
 			)
 		},
-	}, vm.StartOptions{UseReplicaDisks: st.LocalState().Replica, ReuseTaps: reused && sameTaps(g.retainedTaps, g.Spec())})
+	}, vm.StartOptions{UseReplicaDisks: st.LocalState().Replica, ReuseTaps: reused && sameTaps(sr.retainedTaps, g.Spec())})
 	if err = errors.Join(err, file.Close()); err != nil {
 		return nil, errors.Join(err, removeIfExists(ram))
 	}

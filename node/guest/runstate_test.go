@@ -44,7 +44,7 @@ func TestStopDuringStart(t *testing.T) {
 				g := NewManager(newTestDeps(t.TempDir())).NewGuestFromRecord("u", records.Guest{Run: true}, records.LocalState{})
 				plan := &scheduler.AttemptGuestStart{}
 				statetest.SetState(g, func(s *statetest.StateFields) { s.Plan = plan })
-				if !g.beginStart(plan) {
+				if !g.Starter.beginStart(plan) {
 					t.Fatal("a permitted start did not begin")
 				}
 				statetest.SetState(g, func(s *statetest.StateFields) { s.Record.Run = false }) // the stop request
@@ -74,7 +74,7 @@ func TestStopDuringStart(t *testing.T) {
 					t.Errorf("got %v, want %v", got, started)
 				}
 				statetest.SetState(g, func(s *statetest.StateFields) { s.Machine, s.Plan = nil, plan })
-				if g.beginStart(plan) {
+				if g.Starter.beginStart(plan) {
 					t.Error("a start permitted before the stop began after the stop")
 				}
 			})

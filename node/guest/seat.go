@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"vmctl/ha"
 	"vmctl/ha/seat"
 	"vmctl/node/records"
+	"vmctl/node/state"
 	"vmctl/vm/wait"
 )
 
@@ -18,10 +20,44 @@ const (
 	changePollInterval = 20 * time.Millisecond
 )
 
+// SeatChanger gives a guest of a grown cluster another partner.
+type SeatChanger struct {
+	guest   *state.Guest
+	lease   seatLease
+	core    seatCore
+	primary partnerChanger
+
+	copyBytes atomic.Int64
+}
+
+// seatLease is what a SeatChanger needs of *LeaseRecord.
+type seatLease interface {
+	outdateReplica(ctx context.Context) error
+	MarkLeaseRecordStale()
+}
+
+// seatCore is what a SeatChanger needs of *lease.Driver.
+type seatCore interface {
+	Cede(ctx context.Context, goal seat.Goal) (isCeded bool, _ error)
+	Advance(ctx context.Context, goal seat.Goal) (seat.Seat, error)
+}
+
+// partnerChanger is what a SeatChanger needs of *replication.Primary.
+type partnerChanger interface {
+	ChangePartner(ctx context.Context, m *state.Machine, node string, change func(ctx context.Context, isInSync bool, outdate func()) error) error
+}
+
+// CopyBytes returns how much disk space the guest's last change of pair needed on the new partner.
+func (sc *SeatChanger) CopyBytes() int64 { return sc.copyBytes.Load() }
+
+// SetCopyBytes precedes a change of pair.
+func (sc *SeatChanger) SetCopyBytes(bytes int64) { sc.copyBytes.Store(bytes) }
+
 // ChangePair commits the move of a replica: it gives a guest that this node owns another partner, in the seat that the registry has
 // reserved. A guest whose replica is in sync and whose new partner has a seed can fail over throughout. Any other
 // is unprotected until its new replica is in sync. The caller must hold the step lock. reason is stored for `ha why`.
-func (g *Guest) ChangePair(ctx context.Context, move *Operation, reserved uint64, reason string) error {
+func (sc *SeatChanger) ChangePair(ctx context.Context, move *Operation, reserved uint64, reason string) error {
+	g := sc.guest
 	partner := move.record().Destination
 	m, err := g.WaitForStart(ctx)
 	if err != nil {
@@ -32,50 +68,51 @@ func (g *Guest) ChangePair(ctx context.Context, move *Operation, reserved uint64
 	if m == nil && g.ShouldRun() { // a start would begin to replicate to the old partner
 		return errors.New("it is about to start")
 	}
-	return g.Primary.ChangePartner(ctx, m, partner, func(ctx context.Context, isInSync bool, outdate func()) error {
+	return sc.primary.ChangePartner(ctx, m, partner, func(ctx context.Context, isInSync bool, outdate func()) error {
 		isCeded := false
 		if isInSync {
 			var err error
-			if isCeded, err = g.host.Core.Cede(ctx, goal); err != nil {
+			if isCeded, err = sc.core.Cede(ctx, goal); err != nil {
 				return err
 			}
 		}
 		if !isCeded {
 			outdate()
 		}
-		return g.advanceTo(ctx, move, goal, isCeded, reason)
+		return sc.advanceTo(ctx, move, goal, isCeded, reason)
 	})
 }
 
-func (g *Guest) advanceTo(ctx context.Context, move *Operation, goal seat.Goal, isCeded bool, reason string) (err error) {
+func (sc *SeatChanger) advanceTo(ctx context.Context, move *Operation, goal seat.Goal, isCeded bool, reason string) (err error) {
 	move.setFinishing(true)
 	defer move.setFinishing(false)
 	limited, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	if !isCeded { // every later write must be allowed without the old replica, and the new seat begins outdated
-		err = g.OutdatePeerReplica(limited, g.host.Core)
+		err = sc.lease.outdateReplica(limited)
 	}
 	for ; err == nil; wait.Sleep(limited, changePollInterval) {
 		var current seat.Seat
-		if current, err = g.host.Core.Advance(limited, goal); err == nil && current.Partner == goal.Partner && current.Record.Level == goal.Level {
-			return g.RecordSeat(reason)
+		if current, err = sc.core.Advance(limited, goal); err == nil && current.Partner == goal.Partner && current.Record.Level == goal.Level {
+			return sc.RecordSeat(reason)
 		}
 		err = errors.Join(err, limited.Err())
 	}
 	// Abandon the change. Without a reservation, Advance only restores the protection level.
 	goal.Reserved = 0
-	if _, failure := g.host.Core.Advance(context.WithoutCancel(ctx), goal); failure != nil {
-		g.MarkLeaseRecordStale()
+	if _, failure := sc.core.Advance(context.WithoutCancel(ctx), goal); failure != nil {
+		sc.lease.MarkLeaseRecordStale()
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("neither node %s nor the third vote confirms that the old replica is out of use", g.State().Partner())
+		return fmt.Errorf("neither node %s nor the third vote confirms that the old replica is out of use", sc.guest.State().Partner())
 	}
 	return err
 }
 
 // RecordSeat stores the owner's current seat in the guest's local state and record. reason, unless
 // empty, says why the partner was chosen.
-func (g *Guest) RecordSeat(reason string) error {
+func (sc *SeatChanger) RecordSeat(reason string) error {
+	g := sc.guest
 	now := g.State()
 	if now.LocalState().Seat != now.Seat() {
 		if err := g.UpdateLocalState(func(p *records.LocalState) { p.Seat = now.Seat() }); err != nil {

@@ -10,9 +10,10 @@ import (
 // TestHangInCephOutlastsAFailedProbe covers a guest that is paused for a full cluster. If the hang were forgotten, the alarm would end,
 // and the next outage would move the guest at once to a partner on which it hangs too.
 func TestHangInCephOutlastsAFailedProbe(t *testing.T) {
-	w, began := &sharedStorageWatcher{Guest: newTestGuest(t, "a").Guest, isHanging: true}, time.Now()
+	w, began := newTestGuest(t, "a").sharedStorage.newWatcher(nil), time.Now()
+	w.isHanging = true
 	w.pausing.Store(true)
-	w.SetDiskHealth(state.DiskHealth{SharedLost: rbdHang})
+	w.guest.SetDiskHealth(state.DiskHealth{SharedLost: rbdHang})
 	for _, step := range []struct {
 		at            time.Duration
 		problem, want string
@@ -25,7 +26,7 @@ func TestHangInCephOutlastsAFailedProbe(t *testing.T) {
 		{4*time.Second + DefaultDiskTimeout, "", rbdHang},
 	} {
 		got := w.poolOutage(t.Context(), began.Add(step.at), step.problem)
-		if w.SetDiskHealth(state.DiskHealth{SharedLost: got}); got != step.want {
+		if w.guest.SetDiskHealth(state.DiskHealth{SharedLost: got}); got != step.want {
 			t.Errorf("after %v, the outage is %q; want %q", step.at, got, step.want)
 		}
 	}

@@ -1,14 +1,13 @@
 package guest
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
+	"sync/atomic"
 	"time"
 
-	"vmctl/node/operation"
-	"vmctl/node/replication/mirror"
+	"vmctl/ha"
+	"vmctl/node/events"
+	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
@@ -19,36 +18,55 @@ import (
 // shutdownRetryDelay is the time between two requests to a guest agent that is absent or refuses.
 const shutdownRetryDelay = 5 * time.Second
 
+// Power stores whether a guest should run, and shuts it down.
+type Power struct {
+	guest    *state.Guest
+	lease    leaseClient
+	primary  checkpointDropper
+	alarms   *events.Alarms
+	lifetime agentLifetime
+
+	abandonedShutdown atomic.Pointer[state.Machine] // the QEMU whose shutdown was requested, but not waited for
+}
+
+// checkpointDropper is what Power needs of *replication.Primary.
+type checkpointDropper interface {
+	DropStoppedCheckpoint(ctx context.Context) error
+}
+
 // ShutDown asks the guest to power off, and ends its QEMU after the timeout. It uses both the guest agent and the power
 // button, because a guest may lack the first, and Windows often ignores the second.
-func (g *Guest) ShutDown(ctx context.Context, m *state.Machine, timeout time.Duration) (vm.ShutdownResult, error) {
+func (pw *Power) ShutDown(ctx context.Context, m *state.Machine, timeout time.Duration) (vm.ShutdownResult, error) {
 	if m.GuestClockSyncer != nil {
-		stopAsking := task.Start(ctx, func(ctx context.Context) { g.keepAskingForShutdown(ctx, m) })
+		stopAsking := task.Start(ctx, func(ctx context.Context) { pw.keepAskingForShutdown(ctx, m) })
 		defer stopAsking()
 	}
 
 	result, err := m.Shutdown(ctx, timeout)
 	if err != nil {
-		g.abandonedShutdown.Store(m)
+		pw.abandonedShutdown.Store(m)
 	}
 	return result, err
 }
 
+// hasAbandonedShutdown reports whether a command has asked the guest in a QEMU to shut down, and has not waited for that.
+func (pw *Power) hasAbandonedShutdown(m *state.Machine) bool { return pw.abandonedShutdown.Load() == m }
+
 // keepAskingForShutdown repeats the request until the guest agent accepts it. The guest may be booting, or frozen for a snapshot.
-func (g *Guest) keepAskingForShutdown(ctx context.Context, m *state.Machine) {
+func (pw *Power) keepAskingForShutdown(ctx context.Context, m *state.Machine) {
 	for ctx.Err() == nil {
-		err := m.GuestClockSyncer.WithExclusiveGuestAgent(ctx, g.askForShutdown)
+		err := m.GuestClockSyncer.WithExclusiveGuestAgent(ctx, pw.askForShutdown)
 		if err == nil {
 			return
 		}
 
-		g.Log.Debug("the guest agent does not shut the guest down", "reason", err)
+		pw.guest.Log.Debug("the guest agent does not shut the guest down", "reason", err)
 		wait.Sleep(ctx, shutdownRetryDelay)
 	}
 }
 
-func (g *Guest) askForShutdown(ctx context.Context) error {
-	agent, err := qga.Dial(ctx, g.Layout.GuestAgentSocket())
+func (pw *Power) askForShutdown(ctx context.Context) error {
+	agent, err := qga.Dial(ctx, pw.guest.Layout.GuestAgentSocket())
 	if err != nil {
 		return err
 	}
@@ -59,8 +77,8 @@ func (g *Guest) askForShutdown(ctx context.Context) error {
 
 // StopTimeoutWithin returns the guest's stop timeout, or less if ctx would not leave the reserve after it. The guest gets at
 // least half of the remaining time.
-func (g *Guest) StopTimeoutWithin(ctx context.Context, reserve time.Duration) time.Duration {
-	timeout := g.Spec().StopTimeout()
+func (pw *Power) StopTimeoutWithin(ctx context.Context, reserve time.Duration) time.Duration {
+	timeout := pw.guest.Spec().StopTimeout()
 	deadline, hasDeadline := ctx.Deadline()
 	if !hasDeadline {
 		return timeout
@@ -70,60 +88,57 @@ func (g *Guest) StopTimeoutWithin(ctx context.Context, reserve time.Duration) ti
 	return min(timeout, max(left-reserve, left/2, 0))
 }
 
-// AwaitExit waits until the agent has handled the exit of a QEMU.
-func (g *Guest) AwaitExit(ctx context.Context, m *state.Machine) error {
-	return g.Await(ctx, func(s *state.State) bool { return s.Machine() != m && !s.HandlingExit() })
-}
+// stopConfirmTimeout is how long a stop waits for the partner or the third vote to acknowledge it.
+const stopConfirmTimeout = 2 * time.Second
 
-// CompleteReplica makes sure that the partner could boot the guest with all of its writes, even after a power cut. The guest must
-// be off, and unable to start.
-func (g *Guest) CompleteReplica(ctx context.Context) error {
-	g.Operations.CancelBackgroundWork()
-	g.steps.lock()
-	defer g.steps.unlock()
-
-	now := g.State()
-	switch {
-	case now.PendingFailover() != nil || now.PendingRestore() != nil:
-		return errors.New("a failover or a restore is not complete")
-	case now.LocalState().DiskFailure != "":
-		return errors.New("a disk has failed on this node")
-	case !g.host.Peers.IsReachable(g.Primary.ReplicaNode()):
-		return fmt.Errorf("%s does not answer", g.DescribePartner())
+// SetShouldRun stores whether the guest should run, both in the guest record and in the lease core,
+// which propagates the setting to the partner and the third vote.
+func (pw *Power) SetShouldRun(ctx context.Context, shouldRun bool) error {
+	g := pw.guest
+	if shouldRun {
+		pw.dropCheckpointBeforeStart(ctx)
 	}
-
-	if g.isReplicaEligible(ctx) && !now.ShouldRun() {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	before := g.State()
+	err := pw.lease.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.SetRun{ID: id, Guest: guest, Run: shouldRun} })
+	if err != nil {
+		return err
+	}
+	if err := g.UpdateRecord(func(r *records.Guest) { r.Run = shouldRun }); err != nil || shouldRun {
+		return err
+	}
+	pw.clearStartAlarm() // a stopped guest is not expected to start
+	if before.Record().Run == shouldRun {
 		return nil
 	}
-
-	return g.Operations.do(ctx, Command{Kind: operation.Resync}, func(ctx context.Context, _ *Operation) error {
-		err := DamagedImage(ctx, g, "copy")
-		if err != nil {
-			return err
-		}
-
-		// A replica that is in sync stays so, and is only flushed and relieved of its checkpoint.
-		return g.Primary.ResyncStoppedGuest(ctx, func(mirror.State) {})
-	})
+	// Until the partner or the third vote knows of the stop, a failover would restart the guest. The stop
+	// remains in effect even if neither answers.
+	confirmCtx, cancel := context.WithTimeout(ctx, stopConfirmTimeout)
+	defer cancel()
+	if g.Await(confirmCtx, func(s *state.State) bool { return s.AckedLeaseChangeCount() != before.AckedLeaseChangeCount() }) != nil {
+		g.Log.Warn("neither the partner nor the third vote has confirmed that the guest must stay stopped", "partner", g.State().Partner())
+	}
+	return nil
 }
 
-// HasBootedSince reports whether this agent has booted the guest after the operation began.
-func (g *Guest) HasBootedSince(op operation.Header) bool {
-	bootedAt := g.bootedAt.Load()
-	return bootedAt != nil && bootedAt.After(op.Started)
+// dropCheckpointBeforeStart makes sure that a failover of a stopped guest's start boots it. From the moment at which the
+// guest should run until its boot marks the replica outdated, the partner could resume the checkpoint of its last run.
+func (pw *Power) dropCheckpointBeforeStart(ctx context.Context) {
+	now := pw.guest.State()
+	if now.IsRunning() || now.ShouldRun() || !now.Record().Spec.Protection.ResumesOnFailover() || !pw.lease.isReplicaEligible(ctx) {
+		return
+	}
+	if err := pw.primary.DropStoppedCheckpoint(ctx); err != nil { // a partner that cannot open its replica cannot resume it either
+		pw.guest.Log.Warn("cannot invalidate the checkpoint of the guest's last run", "partner", now.Partner(), "error", err)
+	}
 }
 
-// BeginBackgroundResync blocks starts of a stopped guest, and returns a function that resyncs its replica and
-// then lifts the block. That function calls onSynced before it does so. It is nil if the guest is not stopped, or is busy.
-// It must be called within a step, and that function outside.
-func (g *Guest) BeginBackgroundResync(ctx context.Context, onSynced func() error) (run func() error) {
-	return g.Operations.BeginOfflineWork(ctx, operation.Resync, func(ctx context.Context) error {
-		if err := DamagedImage(ctx, g, "copy"); err != nil {
-			return err
-		}
-		if err := g.Primary.ResyncStoppedGuest(ctx, func(mirror.State) {}); err != nil {
-			return cmp.Or(ctx.Err(), err)
-		}
-		return onSynced()
-	})
+// clearStartAlarm clears alarmStart and alarmCrashLoop, unless the agent is stopping. The next agent then inherits
+// them.
+func (pw *Power) clearStartAlarm() {
+	if !pw.lifetime.IsAgentStopping() {
+		pw.alarms.RaiseOrClear(alarmStart, pw.guest.Name(), false, "")
+		pw.alarms.RaiseOrClear(alarmCrashLoop, pw.guest.Name(), false, "")
+	}
 }

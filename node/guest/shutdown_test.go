@@ -53,7 +53,7 @@ func TestShutDownAsksTheGuestAgent(t *testing.T) {
 	}
 
 	defer task.Start(t.Context(), func(ctx context.Context) {
-		_, _ = g.ShutDown(ctx, m, time.Minute)
+		_, _ = g.Power.ShutDown(ctx, m, time.Minute)
 		_ = listener.Close()
 	})()
 	if !awaitShutdownCommand(listener) {
@@ -68,7 +68,7 @@ func TestStopTimeoutWithin(t *testing.T) {
 			time.Hour: time.Minute, 30 * time.Second: 25 * time.Second, 4 * time.Second: 2 * time.Second, -time.Second: 0,
 		} {
 			ctx, cancel := context.WithTimeout(t.Context(), left)
-			got := g.StopTimeoutWithin(ctx, 5*time.Second)
+			got := g.Power.StopTimeoutWithin(ctx, 5*time.Second)
 			cancel()
 			if got != want {
 				t.Errorf("with %v left, the guest gets %v, want %v", left, got, want)

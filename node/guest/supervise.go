@@ -3,61 +3,78 @@ package guest
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
 	"vmctl/ha"
-	"vmctl/ha/scheduler"
 	"vmctl/node/events"
+	"vmctl/node/replication"
 	"vmctl/node/state"
-	"vmctl/vm"
 )
+
+// supervisor runs what the other parts do for a running guest, for as long as its QEMU lasts.
+type supervisor struct {
+	guest         *state.Guest
+	lease         *LeaseRecord
+	failover      *diskFailover
+	sharedStorage *sharedStorage
+	hardware      *Hardware
+	restorer      *SnapshotRestorer
+	adopter       *adopter
+	exits         *exitHandler
+	primary       *replication.Primary
+	secondary     *replication.Secondary
+	core          state.LeaseEventSink
+	journal       *events.Journal
+	alarms        *events.Alarms
+	lifetime      agentLifetime
+}
 
 // supervise runs the background tasks of a running guest until QEMU exits or ctx is done. If ctx
 // ended because this node lost ownership, the guest is killed. If the agent is stopping, the guest
 // keeps running.
-func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
+func (sv *supervisor) supervise(ctx context.Context, m *state.Machine, start lastStart) {
+	g := sv.guest
 	began := time.Now()
-	g.retainedAt = time.Time{} // QEMU now uses any memory file and taps that were kept for a restore
-	m.GuestClockSyncer = g.newClockSyncer(m)
-	m.Connections.Store(g.newConnectionWatch(m, m.ResumedConnections != nil))
+	sv.restorer.forgetRetained()
+	m.GuestClockSyncer = sv.newClockSyncer(m, start.attempt)
+	m.Connections.Store(sv.newConnectionWatch(m, m.ResumedConnections != nil))
 	g.ResetOutputGate(m.StartedByPreviousAgent)
 	tasksCtx, cancel := context.WithCancel(ctx)
 	var tasks sync.WaitGroup
-	isHeld := g.Primary.IsHoldingGuest()
+	isHeld := sv.primary.IsHoldingGuest()
 	if isHeld { // the start is complete only when the guest's CPUs run
-		tasks.Go(func() { g.Primary.Replicate(tasksCtx, m) })
-		g.Primary.AwaitEndOfHold(ctx, m)
+		tasks.Go(func() { sv.primary.Replicate(tasksCtx, m) })
+		sv.primary.AwaitEndOfHold(ctx, m)
 		if m.GuestClockSyncer != nil && m.RunStateAfterHold != "" {
 			m.GuestClockSyncer.RecordGuestPause(time.Since(began))
 		}
 	}
 	g.FinishStart(m)
-	g.markProbed()
-	g.host.Alarms.RaiseOrClear(alarmStart, g.Name(), false, "")
-	disks := g.newDiskWatcher(ctx, m)
+	sv.adopter.markProbed()
+	sv.alarms.RaiseOrClear(alarmStart, g.Name(), false, "")
+	disks := sv.failover.newDiskWatcher(ctx, m, sv.sharedStorage.newWatcher(m))
 	tasks.Go(func() { disks.run(tasksCtx) })
-	tasks.Go(func() { g.awaitMemory(tasksCtx, m) })
+	tasks.Go(func() { sv.awaitMemory(tasksCtx, m) })
 	if !isHeld {
-		tasks.Go(func() { g.Primary.Replicate(tasksCtx, m) })
+		tasks.Go(func() { sv.primary.Replicate(tasksCtx, m) })
 	}
-	tasks.Go(func() { g.Primary.Output.ReportGate(tasksCtx, m.Epoch) })
-	tasks.Go(func() { g.announceUntil(tasksCtx, m, g.oldCopyEndsAt) })
-	tasks.Go(func() { g.Primary.WatchRPO(tasksCtx) })
-	tasks.Go(func() { g.Primary.WatchPeerQEMUCompat(tasksCtx) })
-	tasks.Go(func() { g.watchEvents(tasksCtx, m) })
-	tasks.Go(func() { g.syncClock(tasksCtx, m) })
-	tasks.Go(func() { reconcileHardware(tasksCtx, g, m) })
-	tasks.Go(func() { g.attachDevices(tasksCtx, m) })
-	tasks.Go(func() { g.Primary.PersistTPM(tasksCtx, m) })
-	tasks.Go(func() { persistFirmware(tasksCtx, g) })
-	tasks.Go(func() { watchForHang(tasksCtx, g, m) })
-	tasks.Go(func() { g.endCrashLoopOnceStable(tasksCtx) })
-	tasks.Go(func() { g.watchConnections(tasksCtx, m) })
-	tasks.Go(func() { g.confirmAdoptedFailover(tasksCtx, m) })
-	tasks.Go(func() { g.maintainLeaseRecord(tasksCtx) })
-	tasks.Go(func() { g.Secondary.CleanUpAfterFailover(tasksCtx) })
+	tasks.Go(func() { sv.primary.Output.ReportGate(tasksCtx, m.Epoch) })
+	tasks.Go(func() { sv.announceUntil(tasksCtx, m, start.oldCopyEndsAt) })
+	tasks.Go(func() { sv.primary.WatchRPO(tasksCtx) })
+	tasks.Go(func() { sv.primary.WatchPeerQEMUCompat(tasksCtx) })
+	tasks.Go(func() { sv.watchEvents(tasksCtx, m) })
+	tasks.Go(func() { sv.syncClock(tasksCtx, m) })
+	tasks.Go(func() { sv.hardware.reconcileHardware(tasksCtx, m) })
+	tasks.Go(func() { sv.hardware.attachDevices(tasksCtx, m) })
+	tasks.Go(func() { sv.primary.PersistTPM(tasksCtx, m) })
+	tasks.Go(func() { sv.hardware.persistFirmware(tasksCtx) })
+	tasks.Go(func() { sv.exits.watchForHang(tasksCtx, m) })
+	tasks.Go(func() { sv.exits.endCrashLoopOnceStable(tasksCtx) })
+	tasks.Go(func() { sv.watchConnections(tasksCtx, m) })
+	tasks.Go(func() { sv.confirmAdoptedFailover(tasksCtx, m) })
+	tasks.Go(func() { sv.lease.maintainLeaseRecord(tasksCtx) })
+	tasks.Go(func() { sv.secondary.CleanUpAfterFailover(tasksCtx) })
 	select {
 	case <-m.Done():
 	case <-ctx.Done():
@@ -71,15 +88,15 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 	exit, exited := m.Exited()
 	m.Close()
 	if exited {
-		g.Primary.RecordQEMUExit(exit)
-		g.Primary.SaveTPMAfterExit(ctx)
+		sv.primary.RecordQEMUExit(exit)
+		sv.primary.SaveTPMAfterExit(ctx)
 	}
-	g.endDiskWatch(exited)
+	sv.failover.endDiskWatch(exited)
 	g.EndQEMUSupervision(exited)
 	if exited {
-		g.cleanUpAfterExit()
-		if !g.handleLostMemory(m) {
-			g.handleExit(ctx, m, exit, time.Since(began))
+		sv.restorer.cleanUpAfterExit()
+		if !sv.exits.handleLostMemory(m) {
+			sv.exits.handleExit(ctx, m, start.attempt, exit, time.Since(began))
 		}
 		g.FinishQEMUExitHandling()
 	}
@@ -88,84 +105,12 @@ func (g *Guest) supervise(ctx context.Context, m *state.Machine) {
 // confirmAdoptedFailover reports a failover as complete on behalf of a previous agent, which
 // resumed the guest here but died before the completion was stored. It acts only if the lease core
 // still lists that failover as pending.
-func (g *Guest) confirmAdoptedFailover(ctx context.Context, m *state.Machine) {
+func (sv *supervisor) confirmAdoptedFailover(ctx context.Context, m *state.Machine) {
+	g := sv.guest
 	pending := func(s *state.State) bool { return s.PendingFailover() != nil && s.PendingFailover().Epoch == m.Epoch }
 	if !m.StartedByPreviousAgent || g.Await(ctx, pending) != nil {
 		return
 	}
 	g.FinishFailover()
-	g.host.Core.Submit(ha.TakeOverCompleted{Guest: ha.GuestID(g.ID), Epoch: m.Epoch})
-}
-
-// handleExit decides what happens after QEMU has exited. Every exit is reported to the planner.
-func (g *Guest) handleExit(ctx context.Context, m *state.Machine, exit vm.Exit, uptime time.Duration) {
-	var plannerEvent scheduler.Event = scheduler.GuestExited{ID: ha.GuestID(g.ID)}
-	defer func() { g.host.Planner.Submit(plannerEvent) }()
-	st := g.State()
-	name, record := st.Record().Spec.Name, g.host.Journal.Record
-	switch {
-	case !st.IsOwner():
-		severity := events.Warning
-		if st.LocalState().SwitchedOver != nil { // this node switched the guest over on purpose
-			severity = events.Info
-		}
-		record(severity, "guest-yielded", name, fmt.Sprintf("%s was stopped on this node, because %s owns it now", name, st.Owner()))
-		return
-	case st.InPlannedStop(), m.HasUnreadableDisk:
-		return
-	case !st.Record().Run:
-		record(events.Info, "guest-stopped", name, fmt.Sprintf("%s stopped: %s", name, exit))
-		return
-	case exit.Reason == vm.ExitStopped && g.abandonedShutdown.Load() == m:
-		record(events.Warning, "guest-restart", name, name+" has shut down for a command that was cancelled, and starts again")
-		return
-	}
-	if exit.Reason == vm.ExitLeaseExpired {
-		reason := fmt.Sprintf("%s was stopped on this node because its lease ended (isolation: stop); it boots when it has a lease again", name)
-		record(events.Warning, "guest-isolated", name, reason)
-		g.MarkFailed(reason)
-		return
-	}
-	if a := g.attempt; a != nil && isFailure(exit) && a.IsFailedStart(uptime, scheduler.DefaultRecoveryTiming()) {
-		reason := fmt.Sprintf("it stopped %.1f s after its start: %s", uptime.Seconds(), exit)
-		record(events.Alarm, "guest-failed", name, name+": "+reason)
-		plannerEvent = scheduler.StartFailed{ID: a.ID, Method: a.Method, Reason: reason}
-		return
-	}
-	restart, delay, reason := vm.DecideRestart(st.Record().Spec.Restart, st.RestartTimes(), time.Now(), exit.Reason)
-	if restart && exit.Reason.IsCrash() {
-		from, err := (crashHandler{g}).rollBack(ctx, m.LastAlive)
-		if from != "" && err == nil {
-			record(events.Warning, "guest-restart", name, fmt.Sprintf("%s stopped (%s) and resumes from its last %s", name, exit, from))
-			return
-		}
-		if err != nil {
-			reason += fmt.Sprintf("; it boots instead of resuming from its last %s: %s", from, events.JoinLines(err.Error()))
-		}
-	}
-	if restart {
-		text := fmt.Sprintf("%s stopped (%s) and starts again in %s: %s", name, exit, delay.Round(time.Millisecond), reason)
-		record(events.Warning, "guest-restart", name, text)
-		g.ScheduleRestart(delay)
-		g.reportCrashLoop(exit)
-		return
-	}
-	severity := events.Alarm
-	if exit.Reason == vm.ExitShutdown {
-		severity = events.Info
-	}
-	record(severity, "guest-ended", name, fmt.Sprintf("%s stopped (%s) and stays stopped: %s", name, exit, reason))
-	g.MarkFailed(reason)
-	if err := g.SetShouldRun(context.WithoutCancel(ctx), false); err != nil {
-		g.Log.Error("cannot store that the guest has stopped", "error", err)
-	}
-}
-
-// isFailure reports whether the exit was unintended.
-func isFailure(exit vm.Exit) bool {
-	switch exit.Reason {
-	case vm.ExitShutdown, vm.ExitStopped, vm.ExitLeaseRevoked:
-		return false
-	}
-	return true
+	sv.core.Submit(ha.TakeOverCompleted{Guest: ha.GuestID(g.ID), Epoch: m.Epoch})
 }

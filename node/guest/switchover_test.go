@@ -28,7 +28,7 @@ func TestTransferStoppedFlushesFirst(t *testing.T) {
 	})
 	g.steps.lock() // simulate a running command
 	result := make(chan error, 1)
-	go func() { result <- g.TransferStoppedGuest(t.Context()) }()
+	go func() { result <- g.Switchover.TransferStoppedGuest(t.Context()) }()
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
 		writer, err := os.OpenFile(disk, os.O_WRONLY|syscall.O_NONBLOCK, 0) // succeeds once a reader is opening the FIFO
 		if err == nil {
@@ -62,7 +62,7 @@ func TestTransferStopped(t *testing.T) {
 		g := newTestGuest(t, "a")
 		g.FinishLeftoverQEMUCheck()
 		statetest.SetState(g, c.started)
-		err := g.TransferStoppedGuest(t.Context())
+		err := g.Switchover.TransferStoppedGuest(t.Context())
 		if refused := err != nil && err.Error() == "it is being started"; refused != c.refused {
 			t.Errorf("%s: %v", name, err)
 		}

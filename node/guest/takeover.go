@@ -16,19 +16,35 @@ import (
 // takeoverRetryDelay is the time between two requests for a stopped guest whose owner's lease may still be valid.
 const takeoverRetryDelay = 250 * time.Millisecond
 
+// Takeover makes this node the owner of a stopped guest whose owner does not answer.
+type Takeover struct {
+	guest     *state.Guest
+	lease     leaseClient
+	secondary takeoverPreparer
+	core      leaseStatusReader
+	peers     recordSyncer
+	journal   *events.Journal
+}
+
+// takeoverPreparer is what a Takeover needs of *replication.Secondary.
+type takeoverPreparer interface {
+	PrepareStoppedTakeover(ctx context.Context) (epoch uint64, _ error)
+}
+
 // TakeoverNode returns the node that has the replica of a stopped, protected guest whose owner does not answer, unless that
 // node does not answer either. It returns "" for any other guest.
-func (g *Guest) TakeoverNode(ctx context.Context) string {
-	now, node := g.State(), g.host.Name
-	if now.IsOwner() || now.Owner() == "" || now.ShouldRun() || !g.HasConfiguredProtection() || g.host.Peers.IsReachable(now.OwnerName()) {
+func (tk *Takeover) TakeoverNode(ctx context.Context) string {
+	g := tk.guest
+	now, node := g.State(), g.NodeName()
+	if now.IsOwner() || now.Owner() == "" || now.ShouldRun() || !g.HasConfiguredProtection() || tk.peers.IsReachable(now.OwnerName()) {
 		return ""
 	}
-	if status, err := g.host.Core.GuestStatus(ctx, g.ID); err == nil && len(status.Guests) == 1 && status.Guests[0].NextStandby != "" {
+	if status, err := tk.core.GuestStatus(ctx, g.ID); err == nil && len(status.Guests) == 1 && status.Guests[0].NextStandby != "" {
 		node = string(status.Guests[0].NextStandby) // the owner has failed in a change of pair
 	} else if p := now.Record().Placement; now.IsUnseated() && p != nil {
 		node = p.Partner
 	}
-	if node == g.host.Name && now.IsUnseated() || node != g.host.Name && !g.host.Peers.IsReachable(node) {
+	if node == g.NodeName() && now.IsUnseated() || node != g.NodeName() && !tk.peers.IsReachable(node) {
 		return ""
 	}
 	return node
@@ -36,47 +52,48 @@ func (g *Guest) TakeoverNode(ctx context.Context) string {
 
 // TakeOverIfStopped makes this node the owner of a stopped, protected guest whose owner does not answer. It does nothing for
 // any other guest, or if the owner returns. cause says in the event log who needs the guest.
-func (g *Guest) TakeOverIfStopped(ctx context.Context, cause string) error {
-	status, err := g.host.Core.GuestStatus(ctx, g.ID)
+func (tk *Takeover) TakeOverIfStopped(ctx context.Context, cause string) error {
+	g := tk.guest
+	status, err := tk.core.GuestStatus(ctx, g.ID)
 	if err != nil || len(status.Guests) == 0 || status.Guests[0].Run || status.Guests[0].Level == ha.LevelNone {
 		return err
 	}
 	owner := g.OwnerName()
 	giveUpAt := time.Now().Add(2*time.Duration(status.FailureTimeout) + status.Cluster.FenceDelay)
 	for !g.IsOwner() {
-		if g.host.Peers.IsReachable(owner) {
+		if tk.peers.IsReachable(owner) {
 			return nil
 		}
-		err := g.requestTakeover(ctx)
+		err := tk.requestTakeover(ctx)
 		var refusal *model.Error
 		switch {
 		case err == nil:
-			g.host.Journal.Record(events.Info, "takeover-requested", g.Name(),
+			tk.journal.Record(events.Info, "takeover-requested", g.Name(),
 				fmt.Sprintf("this node takes the stopped guest %s over from node %s, which does not answer: %s", g.Name(), owner, cause))
-			return g.AwaitStoppedTakeover(ctx)
+			return tk.AwaitStoppedTakeover(ctx)
 		case !errors.As(err, &refusal) || refusal.Code != model.Conflict || time.Now().After(giveUpAt) || !wait.Sleep(ctx, takeoverRetryDelay):
 			return err
 		}
 	}
-	return g.AwaitStoppedTakeover(ctx)
+	return tk.AwaitStoppedTakeover(ctx)
 }
 
-func (g *Guest) requestTakeover(ctx context.Context) error {
-	epoch, err := g.Secondary.PrepareStoppedTakeover(ctx)
+func (tk *Takeover) requestTakeover(ctx context.Context) error {
+	epoch, err := tk.secondary.PrepareStoppedTakeover(ctx)
 	if err != nil {
 		return err
 	}
-	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+	return tk.lease.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
 		return ha.TakeOverStopped{ID: id, Guest: guest, Epoch: epoch}
 	})
 }
 
 // AwaitStoppedTakeover waits until the replica of a stopped guest that this node has just got has become the guest's disks.
-func (g *Guest) AwaitStoppedTakeover(ctx context.Context) error {
+func (tk *Takeover) AwaitStoppedTakeover(ctx context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, StartTimeout, errors.New("its replica has not been promoted yet"))
 	defer cancel()
 	var failure string
-	err := g.Await(ctx, func(s *state.State) bool {
+	err := tk.guest.Await(ctx, func(s *state.State) bool {
 		if !s.IsOwner() || s.ShouldRun() && s.Record().Epoch == s.Epoch() {
 			return true
 		}

@@ -5,13 +5,14 @@ import (
 	"os"
 	"path/filepath"
 
+	"vmctl/node/state"
 	"vmctl/store/durable"
 	"vmctl/vm/disk"
 )
 
 // removeTemporaryFiles deletes what the previous agent had written to replace a file, but not renamed yet. It must precede
 // every other use of the guest's directory.
-func (g *Guest) removeTemporaryFiles() {
+func removeTemporaryFiles(g *state.Guest) {
 	var failures error
 	for _, dir := range []string{g.Layout.State, g.Layout.ReplicaDir(), g.Layout.BootFilesDir()} {
 		entries, _ := os.ReadDir(dir) // few guests have all of them

@@ -28,25 +28,26 @@ func MayReleaseReplica(now state.State) bool {
 
 // ReleaseReplica tells the partner to delete its copy of an unprotected guest. It does nothing while the guest is busy, and
 // fails while one of its disks here is not intact, because that copy may then be the only one.
-func (g *Guest) ReleaseReplica(ctx context.Context) error {
-	if g.Activity().Uses(operation.All) {
+func (rk *ReplicaKeeper) ReleaseReplica(ctx context.Context) error {
+	g := rk.guest
+	if rk.operations.activity().Uses(operation.All) {
 		return nil
 	}
 	for _, d := range g.Spec().LocalDisks() {
-		if err := g.checkIntact(ctx, d); err != nil {
+		if err := rk.images.checkIntact(ctx, d); err != nil {
 			return fmt.Errorf("%w: disk %s: %w", ErrDiskNotIntact, d.Name, err)
 		}
 	}
-	if !g.steps.tryLock() {
+	if !rk.steps.tryLock() {
 		return nil
 	}
-	defer g.steps.unlock()
+	defer rk.steps.unlock()
 	if ctx.Err() != nil || !MayReleaseReplica(g.State()) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
-	if err := g.OutdatePeerReplica(ctx, g.host.Core); err != nil { // or it would count as in sync when the protection returns
+	if err := rk.lease.outdateReplica(ctx); err != nil { // or it would count as in sync when the protection returns
 		return err
 	}
 	return g.UpdateOwnedRecord(func(r *records.Guest) { r.NeedsNoReplica = true })

@@ -32,7 +32,7 @@ func TestReplicaOutlastsAnUnusableDisk(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = g.ReleaseReplica(t.Context())
+		err = g.Replica.ReleaseReplica(t.Context())
 		if isReleased := g.State().Record().NeedsNoReplica; isReleased != (damage == nil) || isReleased != (err == nil) {
 			t.Errorf("the disk is %s, and the replica is released: %t, %v", what, isReleased, err)
 		}
@@ -54,7 +54,7 @@ func TestReplicaOutlastsATruncatedQcow2(t *testing.T) {
 		if err != nil || os.Truncate(path, info.Size()-cut) != nil {
 			t.Fatal("cannot truncate the image", err)
 		}
-		if err := g.ReleaseReplica(t.Context()); g.State().Record().NeedsNoReplica != (cut == 0) || (err == nil) != (cut == 0) {
+		if err := g.Replica.ReleaseReplica(t.Context()); g.State().Record().NeedsNoReplica != (cut == 0) || (err == nil) != (cut == 0) {
 			t.Errorf("%d bytes are missing, and the replica is released: %t, %v", cut, g.State().Record().NeedsNoReplica, err)
 		}
 	}

@@ -95,7 +95,7 @@ func (r Router) Route(guestName string) (toOwner http.RoundTripper, _ error) {
 	if !r.peers.IsReachable(owner) {
 		guestName = r.GuestName(guestName)
 		err := api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer", guestName, owner)
-		if node := g.TakeoverNode(wait); node != "" {
+		if node := g.Takeover.TakeoverNode(wait); node != "" {
 			return nil, err.WithHint("`vmctl migrate %s` moves the stopped guest to its replica on node %s.", guestName, node)
 		}
 		if !g.HasConfiguredProtection() {

@@ -12,7 +12,7 @@ func (r Router) FindTakeover(ctx context.Context, guestName string) (owner, repl
 	if err != nil {
 		return "", ""
 	}
-	if replicaNode = g.TakeoverNode(ctx); replicaNode == "" {
+	if replicaNode = g.Takeover.TakeoverNode(ctx); replicaNode == "" {
 		return "", ""
 	}
 	return g.OwnerName(), replicaNode
@@ -29,14 +29,14 @@ func (r Router) TakeOverForCommand(ctx context.Context, guestName string) (isOwn
 	switch {
 	case now.IsOwner():
 		if !now.ShouldRun() {
-			_ = g.AwaitStoppedTakeover(ctx) // another command may have begun one; this command's own checks report a failure
+			_ = g.Takeover.AwaitStoppedTakeover(ctx) // another command may have begun one; this command's own checks report a failure
 		}
 		return true, nil
 	case owner == "" || r.peers.IsReachable(owner) || now.IsUnseated():
 		return false, nil
 	}
 	guestName = r.GuestName(guestName)
-	err = g.TakeOverIfStopped(ctx, "a command needs it")
+	err = g.Takeover.TakeOverIfStopped(ctx, "a command needs it")
 	switch {
 	case err == nil || r.peers.IsExpelled(owner) && !g.IsOwner(): // some commands work without an owner that was removed
 		return g.IsOwner(), nil

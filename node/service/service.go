@@ -121,7 +121,7 @@ func StoreWithLevel(ctx context.Context, g *guest.Guest, level string, update fu
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), RequestTimeout)
 		defer cancel()
 		if ChangeLeaseLevel(ctx, g, level, before) != nil {
-			g.MarkLeaseRecordStale() // the undo needs the same failing database, so have it retried later
+			g.Lease.MarkLeaseRecordStale() // the undo needs the same failing database, so have it retried later
 		}
 	}
 	return err
@@ -132,7 +132,7 @@ func ChangeLeaseLevel(ctx context.Context, g *guest.Guest, from, to string) erro
 	if from == to {
 		return nil
 	}
-	return g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
+	return g.Lease.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event {
 		return ha.SetLevel{ID: id, Guest: guest, Level: ha.ProtectionLevel(to)}
 	})
 }

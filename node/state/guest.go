@@ -316,9 +316,3 @@ func (g *Guest) OwnedOperations() operation.List {
 
 // NodeName returns the name of this node.
 func (g *Guest) NodeName() string { return g.host.Name }
-
-// HasConfiguredProtection reports whether the user has configured protection for the guest. It
-// ignores the temporary level used during a migration.
-func (g *Guest) HasConfiguredProtection() bool {
-	return g.State().Record().OwnProtection().Level != specs.ProtectNone
-}

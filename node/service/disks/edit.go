@@ -155,7 +155,7 @@ func (e *Editor) createDiskFile(ctx context.Context, g *guest.Guest, op *guest.O
 		}
 	}
 	if _, err := os.Lstat(file.Path); err == nil { // left by an interrupted attempt
-		message, err := g.KeepDiskFile(d.Name, file)
+		message, err := g.RemovedDisks.KeepDiskFile(d.Name, file)
 		if warnings = append(warnings, message); err != nil {
 			return nil, err
 		}
@@ -217,7 +217,7 @@ func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, del
 			if err := change(); err != nil {
 				return nil, err
 			}
-			dispose := g.KeepDiskFile
+			dispose := g.RemovedDisks.KeepDiskFile
 			if !keeps {
 				dispose = func(name string, file vm.DiskFile) (string, error) { return e.deleteDiskFile(ctx, g, name, file) }
 			}
@@ -229,7 +229,7 @@ func (e *Editor) RemoveDisk(ctx context.Context, guestName, diskName string, del
 			if d.Path != "" && file.Path != d.Path {
 				messages = append(messages, fmt.Sprintf("%s is kept too, and may be outdated: the guest was no longer using it", d.Path))
 			}
-			return messages, g.ForgetDiskFile(d.Name, file) // last, so that the next agent finds the file after a crash
+			return messages, g.RemovedDisks.ForgetDiskFile(d.Name, file) // last, so that the next agent finds the file after a crash
 		}
 		return guests.SpecChange{Spec: specs.EditDisks(spec, i), Disk: d.Name, WithDiskFileChanges: remove}, nil
 	})
@@ -247,7 +247,7 @@ func (e *Editor) checkDiskKeepable(ctx context.Context, g *guest.Guest, d specs.
 		problem = path + " is missing"
 	}
 	if problem == "" {
-		return g.RefuseIfDamaged(ctx, "remove a disk of", []specs.Disk{d})
+		return g.Images.RefuseIfDamaged(ctx, "remove a disk of", []specs.Disk{d})
 	}
 	return api.Errorf(api.Unsafe, "remove disk %s of %s: node %s cannot keep its data, and its replica would be deleted: %s",
 		d.Name, g.Name(), e.Node, problem).WithHint("Bring the storage back, or give up the data with --delete.")

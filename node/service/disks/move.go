@@ -189,7 +189,7 @@ func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
 		return status, relocation, nil
 	}
 	if from.Path != diskSpec.Path && !options.Force {
-		if err := g.RefuseIfInternalSnapshots(ctx, "move a disk of", diskSpec); err != nil {
+		if err := g.Images.RefuseIfInternalSnapshots(ctx, "move a disk of", diskSpec); err != nil {
 			return status, relocation, err
 		}
 	}

@@ -22,10 +22,10 @@ func recoverAdditionOrRemoval(ctx context.Context, g *guest.Guest, op operation.
 	if guest.HasDisk(g.Spec(), op.Params.Disk) {
 		return op.Kind == operation.AddDisk, nil
 	}
-	if err := g.DisposeOfDisk(ctx, op); err != nil {
+	if err := g.RemovedDisks.DisposeOfDisk(ctx, op); err != nil {
 		return false, err
 	}
-	if damage, err := g.ImageDamage(ctx); damage != "" || err != nil { // the replica may be the only usable copy
+	if damage, err := g.Images.ImageDamage(ctx); damage != "" || err != nil { // the replica may be the only usable copy
 		return op.Kind == operation.RemoveDisk, err
 	}
 	return op.Kind == operation.RemoveDisk, g.Primary.TrimStoppedReplica(ctx)

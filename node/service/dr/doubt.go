@@ -234,7 +234,7 @@ func (s *Service) waitingInDoubt() map[string]string {
 	reasons := map[string]string{}
 	all, _ := s.doubts.All() // a start reports an error
 	for id := range all {
-		if g := s.Guests.Get(id); g != nil && g.IsOwner() && g.ShouldRun() && g.WaitsForOtherSite() {
+		if g := s.Guests.Get(id); g != nil && g.IsOwner() && g.ShouldRun() && g.Gate.WaitsForOtherSite() {
 			reasons[g.Name()] = g.Name() + " may have a second site, and waits until that site confirms that it does not run there"
 		}
 	}

@@ -76,8 +76,8 @@ func describeLeft(g *guest.Guest) (warnings []string) {
 		return nil
 	}
 	select {
-	case <-g.CleanupDone():
-		for _, file := range g.RemovalReport().Left {
+	case <-g.Removal.CleanupDone():
+		for _, file := range g.Removal.RemovalReport().Left {
 			warnings = append(warnings, "the former guest has left "+file.String())
 		}
 	default: // another node has removed it, and has recorded an event

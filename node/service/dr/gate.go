@@ -70,7 +70,7 @@ func (s *Service) gatedHere() (running, waiting []string) {
 		case st.rpo() == 0 && !s.hasAnsweredDoubt(g.ID):
 		case g.IsRunning():
 			running = append(running, g.ID)
-		case g.IsOwner() && (s.clearances.of(g.ID).refusal != nil || (s.hasAnsweredDoubt(g.ID) && g.WaitsForOtherSite())):
+		case g.IsOwner() && (s.clearances.of(g.ID).refusal != nil || (s.hasAnsweredDoubt(g.ID) && g.Gate.WaitsForOtherSite())):
 			waiting = append(waiting, g.ID)
 		}
 	}
@@ -116,7 +116,7 @@ func (st standing) informPartner(ctx context.Context) error {
 	if st.guest == nil || !st.guest.IsOwner() || st.guest.State().Partner() == "" {
 		return nil
 	}
-	return st.guest.InformOrOutdatePartner(ctx)
+	return st.guest.Replica.InformOrOutdatePartner(ctx)
 }
 
 // closeGate stores something that makes a guest ask. A partner that is off is outdated first, in case this node crashes after the write.

@@ -351,7 +351,7 @@ func (s *Service) finishMove(ctx context.Context, g *guest.Guest, op storedMove)
 		return false, s.undoMove(ctx, g, op)
 	}
 	// A partner that did not know the commit point would undo the move after a failover, and its writes would be lost later.
-	if err := g.MakeFinal(ctx, op.Header); err != nil {
+	if err := g.Replica.MakeFinal(ctx, op.Header); err != nil {
 		return false, err
 	}
 	kept := s.workerOf(g.ID).fingerprint(ctx, s.Node, op.Params.Point)

@@ -117,8 +117,8 @@ func (s *Service) takeOverStopped(ctx context.Context) {
 	all, _ := s.standings() // Run reports an error
 	for _, st := range all {
 		isNeeded := st.isMoving() || st.hasOwnGuest() && st.claim.IsFenced() && s.responsibleNode(st) == st.guest.OwnerName() && st.isReplicating()
-		if isNeeded && !s.Self.IsDown() && st.guest.TakeoverNode(ctx) == s.Node {
-			if err := st.guest.TakeOverIfStopped(ctx, "it is replicated with site "+st.claim.Site); err != nil {
+		if isNeeded && !s.Self.IsDown() && st.guest.Takeover.TakeoverNode(ctx) == s.Node {
+			if err := st.guest.Takeover.TakeOverIfStopped(ctx, "it is replicated with site "+st.claim.Site); err != nil {
 				st.guest.Log.Debug("cannot take the stopped guest over", "reason", err)
 			}
 		}

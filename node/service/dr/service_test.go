@@ -349,7 +349,8 @@ func TestUndoneMoveOfAStoppedGuestPermitsNoStart(t *testing.T) {
 	withShop(t, func(t *testing.T, s shop) {
 		s.claim(1, offsite.Held, true)
 		s.Must(s.dr.sites.Set("hq", nil))
-		s.Must(s.dr.workerOf(s.id).finishOwnMove(t.Context(), s.Guests.Get(s.id), operation.As[operation.MoveSiteParams](operation.Record{Kind: operation.MoveSite})))
+		move := operation.As[operation.MoveSiteParams](operation.Record{Kind: operation.MoveSite})
+		s.Must(s.dr.workerOf(s.id).finishOwnMove(t.Context(), s.Guests.Get(s.id), move))
 		s.WantRefusal(s.Do("till", api.Start), api.Unsafe, "has not confirmed")
 	})
 }

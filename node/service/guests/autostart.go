@@ -61,7 +61,7 @@ func (p *Power) autostartInPlaceOf(ctx context.Context, node string) {
 		return !startsWith(g, node) || g.OwnerName() != node || g.ShouldRun()
 	})
 	for _, g := range inStartOrder(waiting) {
-		err := g.TakeOverIfStopped(ctx, "it has autostart, and that host has not returned")
+		err := g.Takeover.TakeOverIfStopped(ctx, "it has autostart, and that host has not returned")
 		if err == nil {
 			err = p.autostart(ctx, g, node)
 		}
@@ -77,10 +77,10 @@ func (p *Power) reprotectStoppedGuestsOf(ctx context.Context, node string) {
 		return
 	}
 	for _, g := range p.Guests.ListInvolved() {
-		if g.OwnerName() != node || startsWith(g, node) || g.TakeoverNode(ctx) != p.Node {
+		if g.OwnerName() != node || startsWith(g, node) || g.Takeover.TakeoverNode(ctx) != p.Node {
 			continue
 		}
-		if err := g.TakeOverIfStopped(ctx, "it needs a new replica"); err != nil {
+		if err := g.Takeover.TakeOverIfStopped(ctx, "it needs a new replica"); err != nil {
 			g.Log.Debug("cannot take the stopped guest over", "reason", err) // the status reports its single copy
 		}
 	}
@@ -102,7 +102,7 @@ func (p *Power) autostartInStep(ctx context.Context, g *guest.Guest, host string
 	if !spec.Autostart || spec.Recovery.Home != host || !now.IsOwner() || now.Removed() || now.ShouldRun() {
 		return nil
 	}
-	if now.Record().Operations.Has(operation.OfKind(operation.MoveSite)) || g.CheckHeld() != nil { // a move that is undone starts it
+	if now.Record().Operations.Has(operation.OfKind(operation.MoveSite)) || g.Gate.CheckHeld() != nil { // a move that is undone starts it
 		return nil
 	}
 	p.startMu.Lock()
@@ -111,7 +111,7 @@ func (p *Power) autostartInStep(ctx context.Context, g *guest.Guest, host string
 		return err
 	}
 	g.Operations.CancelBackgroundWork()
-	if err := g.SetShouldRun(ctx, true); err != nil {
+	if err := g.Power.SetShouldRun(ctx, true); err != nil {
 		return err
 	}
 	text := spec.Name + " starts with its host"

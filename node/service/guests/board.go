@@ -45,7 +45,7 @@ func (e *Editor) changeBoard(ctx context.Context, g *guest.Guest, spec specs.Spe
 		contents[d.Name] = content
 	}
 
-	err := g.PrepareBoardChange(ctx)
+	err := g.Hardware.PrepareBoardChange(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -62,7 +62,7 @@ func (e *Editor) changeBoard(ctx context.Context, g *guest.Guest, spec specs.Spe
 	if old.HasTPM() {
 		warnings = append(warnings, fmt.Sprintf("a disk of %s that its TPM unlocks, as with BitLocker, will ask for its recovery key", old.Name))
 	}
-	return warnings, errors.Join(err, g.KeepRemovedDisks(ctx))
+	return warnings, errors.Join(err, g.RemovedDisks.KeepRemovedDisks(ctx))
 }
 
 func (e *Editor) boardDiskContent(ctx context.Context, g *guest.Guest, spec specs.Spec, d specs.Disk) ([]byte, error) {

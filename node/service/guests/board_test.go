@@ -9,7 +9,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/cluster"
-	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/guests"
@@ -49,7 +48,7 @@ func TestRollbackIsAnnounced(t *testing.T) {
 			t.Error("a guest that is created from a backup has the original's ID")
 		}
 
-		n.Must(guest.SnapshotRestorer{Guest: g}.Restore(t.Context(), records.PendingRestore{Name: "monday", Spec: g.Spec()}))
+		n.Must(g.Restorer.Restore(t.Context(), records.PendingRestore{Name: "monday", Spec: g.Spec()}))
 		if bootedID() == first {
 			t.Error("a restore keeps the ID")
 		}

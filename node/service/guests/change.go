@@ -237,10 +237,10 @@ func changeParams(kind operation.Kind, old, spec specs.Spec, pending *specs.Pend
 
 // applySpec applies a new spec to the guest and stores it.
 func (e *Editor) applySpec(ctx context.Context, g *guest.Guest, old, spec specs.Spec, pending *specs.Pending) error {
-	if err := g.InsertCDs(ctx, spec); err != nil {
+	if err := g.Hardware.InsertCDs(ctx, spec); err != nil {
 		return fmt.Errorf("change the CD of %s on node %s: %w", spec.Name, e.Node, err)
 	}
-	if err := guest.ApplySpec(ctx, g, old, spec); err != nil {
+	if err := g.Hardware.ApplySpec(ctx, old, spec); err != nil {
 		return err
 	}
 	if err := storeSpec(ctx, g, spec, pending); err != nil {

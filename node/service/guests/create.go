@@ -282,7 +282,7 @@ func (c *Creator) register(ctx context.Context, n *creation) (api.VM, error) {
 		warnings = append(warnings, fmt.Sprintf("node %s entered maintenance meanwhile: %s stays on it, stopped", c.Node, spec.Name))
 	}
 	n.op.AttachTo(g)
-	if err := g.WriteMetadataFile(c.topology.Current().MetadataMembership()); err != nil {
+	if err := g.Metadata.WriteMetadataFile(c.topology.Current().MetadataMembership()); err != nil {
 		return api.VM{}, errors.Join(err, vm.RemoveUnregisteredGuest(g.Layout.State))
 	}
 	// Finish even if the client disconnects, so that no half-created guest remains.
@@ -404,7 +404,7 @@ func (c *Creator) store(ctx context.Context, g *guest.Guest, op *guest.Creation)
 		return nil
 	}
 	g.MarkRemoved()
-	<-g.CleanupDone()
+	<-g.Removal.CleanupDone()
 	return errors.Join(err, c.db.Update(func(tx *store.Tx) error {
 		if former != nil { // put the removed guest's tombstone back, because other nodes may not have seen it yet
 			_, err := records.Guests.Put(tx, g.ID, *former)

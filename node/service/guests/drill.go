@@ -97,7 +97,7 @@ func (d Driller) failOver(ctx context.Context, g *guest.Guest, options api.Drill
 	if options.Abrupt {
 		err = cutOff()
 	} else {
-		err = d.Power.Guests.WhilePausedAtCheckpoint(ctx, g, m, cutOff)
+		err = g.Switchover.WhilePausedAtCheckpoint(ctx, m, cutOff)
 	}
 	return cutAt, err
 }

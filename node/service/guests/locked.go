@@ -15,7 +15,7 @@ import (
 // way when the guest returns. Without force, its removal leaves the disks that have changed since.
 func removalLock(force bool) guest.Conflict {
 	return func(ctx context.Context, g *guest.Guest, attempt string) error {
-		err := g.CheckHeld()
+		err := g.Gate.CheckHeld()
 		isFormer := err != nil && api.AsError(err).Code == api.Unsafe
 		if isFormer && !force {
 			return nil

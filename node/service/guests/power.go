@@ -181,7 +181,7 @@ func (p *Power) orderStart(ctx context.Context, g *guest.Guest, admit func() err
 		return api.Errorf(api.Conflict, "start %s: it is a template", g.Name()).
 			WithHint("Clone it with `vmctl vm clone`, or run `vmctl vm set %s --template=false`.", g.Name())
 	}
-	if err := g.CheckHeld(); err != nil {
+	if err := g.Gate.CheckHeld(); err != nil {
 		return err
 	}
 	p.startMu.Lock()
@@ -191,7 +191,7 @@ func (p *Power) orderStart(ctx context.Context, g *guest.Guest, admit func() err
 	}
 	g.ResetFailures()
 	p.planner.Submit(scheduler.UserRequestedStart{ID: ha.GuestID(g.ID)})
-	return g.SetShouldRun(ctx, true)
+	return g.Power.SetShouldRun(ctx, true)
 }
 
 // awaitStarted waits until a guest that the user started is running. If the start fails, the
@@ -214,7 +214,7 @@ func (p *Power) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool, t
 	if failure == "" {
 		failure = "it did not run after " + timeout.String()
 	}
-	if g.WaitsForOtherSite() {
+	if g.Gate.WaitsForOtherSite() {
 		return api.Errorf(api.Unsafe, "%s", failure).WithHint("It starts when that site answers. `vmctl vm stop %s` ends the waiting.", g.Name())
 	}
 	if !wanted {
@@ -265,7 +265,7 @@ func (p *Power) stop(ctx context.Context, g *guest.Guest, timeout time.Duration)
 
 func (p *Power) shutDown(ctx context.Context, g *guest.Guest, m *state.Machine, timeout time.Duration) (warnings []string, _ error) {
 	began := time.Now()
-	exit, err := g.ShutDown(ctx, m, timeout)
+	exit, err := g.Power.ShutDown(ctx, m, timeout)
 	if err != nil || !exit.WasForced() {
 		return nil, err
 	}
@@ -292,7 +292,7 @@ func (p *Power) bringDown(ctx context.Context, g *guest.Guest, verb string, term
 	if now := g.State(); !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
 		return api.Errorf(api.Conflict, "%s %s: it is already stopped", verb, g.Name())
 	}
-	if err := g.SetShouldRun(ctx, false); err != nil {
+	if err := g.Power.SetShouldRun(ctx, false); err != nil {
 		return err
 	}
 	if g.State().Starting() {

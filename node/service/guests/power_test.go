@@ -100,7 +100,7 @@ func beginSlowStart(n *agenttest.Agent, name string) (finish func()) {
 	n.QEMU.OnLaunch = func() error { <-launch; return nil }
 	g := n.Guests.Get(n.Show(name).UUID)
 	n.Planner.Submit(scheduler.UserRequestedStart{ID: ha.GuestID(g.ID)})
-	n.Must(g.SetShouldRun(n.T.Context(), true))
+	n.Must(g.Power.SetShouldRun(n.T.Context(), true))
 	synctest.Wait()
 	finish = sync.OnceFunc(func() {
 		close(launch)

@@ -92,7 +92,7 @@ func (p PendingChanges) startAfterReboot(ctx context.Context, g *guest.Guest, wa
 		return nil, ctx.Err()
 	}
 	if p.Power.Self.IsDown() {
-		return append(warnings, g.Name()+" does not start yet, because its node is being shut down"), g.SetShouldRun(ctx, true)
+		return append(warnings, g.Name()+" does not start yet, because its node is being shut down"), g.Power.SetShouldRun(ctx, true)
 	}
 	return warnings, p.Power.StartGuest(ctx, g, true)
 }
@@ -133,7 +133,7 @@ func (p PendingChanges) markStoppedForChanges(ctx context.Context, g *guest.Gues
 	}
 
 	_ = p.Power.tellPartner(ctx, g) // a partner that has not heard leaves the guest off
-	return g.SetShouldRun(ctx, false)
+	return g.Power.SetShouldRun(ctx, false)
 }
 
 func (p *Power) tellPartner(ctx context.Context, g *guest.Guest) error {
@@ -174,7 +174,7 @@ func (p PendingChanges) AddRecoverer(r guest.Recoverers) {
 }
 
 func (p PendingChanges) recoverReboot(ctx context.Context, g *guest.Guest, op operation.Stored[operation.RebootParams]) (isCompleted bool, _ error) {
-	if g.HasBootedSince(op.Header) {
+	if g.Starter.HasBootedSince(op.Header) {
 		return true, nil
 	}
 

@@ -20,11 +20,11 @@ func (p *Power) takeOverRebootingGuests(ctx context.Context) {
 
 		// The owner may have died before its record had told of the stop. TakeOverIfStopped asks the lease core, which knows.
 		mayBeStale := g.ShouldRun() && !g.IsOwner()
-		if p.Self.IsDown() || (!mayBeStale && g.TakeoverNode(ctx) != p.Node) {
+		if p.Self.IsDown() || (!mayBeStale && g.Takeover.TakeoverNode(ctx) != p.Node) {
 			continue
 		}
 
-		err := g.TakeOverIfStopped(ctx, "it was being rebooted")
+		err := g.Takeover.TakeOverIfStopped(ctx, "it was being rebooted")
 		if err != nil && ctx.Err() == nil {
 			text := fmt.Sprintf("cannot complete the reboot of %s in place of node %s: %v", g.Name(), g.OwnerName(), err)
 			p.Journal.RecordThrottled(events.Warning, "start-failed", g.Name(), text)

@@ -95,7 +95,7 @@ func TestAbandonedShutdownDoesNotLeaveTheGuestOff(t *testing.T) {
 		m := g.State().Machine()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, _ = g.ShutDown(ctx, m, time.Minute)
+		_, _ = g.Power.ShutDown(ctx, m, time.Minute)
 
 		m.KillNow()
 		time.Sleep(time.Second)

@@ -24,7 +24,7 @@ func AddRecoverers(r guest.Recoverers, editor *Editor, remover *Remover) {
 // recoverStart has only the lease record to repair. The commit point is the write of the desired state, which the guest's
 // goroutine then follows.
 func recoverStart(ctx context.Context, g *guest.Guest, _ operation.Stored[operation.NoParams]) (isCompleted bool, _ error) {
-	return g.ShouldRun(), g.RepairLeaseRecord(ctx)
+	return g.ShouldRun(), g.Lease.RepairLeaseRecord(ctx)
 }
 
 // recoverChange recovers a change of the spec. The commit point is the first write of the new spec. A hot-plug makes that
@@ -47,7 +47,7 @@ func recoverChange(ctx context.Context, g *guest.Guest, op operation.Stored[oper
 			return false, err
 		}
 	}
-	return op.Committed, g.RepairLeaseRecord(ctx)
+	return op.Committed, g.Lease.RepairLeaseRecord(ctx)
 }
 
 // recoverCDs gives the guest the CDs of its spec, and deletes the images of the others.

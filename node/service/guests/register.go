@@ -160,7 +160,7 @@ func (r *Registrar) Register(ctx context.Context, nameOrUUID string, option api.
 	if err != nil {
 		return api.VM{}, err
 	}
-	siteWarnings, err := g.RecallOtherSite(ctx)
+	siteWarnings, err := g.Gate.RecallOtherSite(ctx)
 	if err != nil {
 		return api.VM{}, service.Prefixed("register "+g.Name(), err)
 	}

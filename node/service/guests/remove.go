@@ -96,14 +96,14 @@ func (r *Remover) removeInStep(ctx context.Context, g *guest.Guest, op *guest.Op
 	if killIfRunning || !g.IsRunning() { // a removal that is refused must not cost hours of copying
 		g.Operations.CancelBackgroundWork()
 	}
-	if err := g.KeepRemovedDisks(ctx); err != nil {
+	if err := g.RemovedDisks.KeepRemovedDisks(ctx); err != nil {
 		return report, service.Prefixed("remove "+g.Name(), err)
 	}
 	if err := r.stopForRemoval(ctx, g, op, killIfRunning); err != nil {
 		return report, err
 	}
 	g.Operations.Cancel(operation.AddDisk)
-	if discardsEdits || g.CheckHeld() == nil {
+	if discardsEdits || g.Gate.CheckHeld() == nil {
 		err = r.storage.ClaimSharedDisksForRemoval(ctx, g, killIfRunning)
 	} else if g.Spec().HasSharedDisks() { // they are spared, so their pool need not work
 		err = r.storage.ReserveSharedDisks(ctx, g, "remove")
@@ -119,19 +119,19 @@ func (r *Remover) removeInStep(ctx context.Context, g *guest.Guest, op *guest.Op
 			return report, err
 		}
 	}
-	if err := g.SpareEditedDisks(discardsEdits); err != nil {
+	if err := g.Gate.SpareEditedDisks(discardsEdits); err != nil {
 		return report, service.Prefixed("remove "+g.Name(), err)
 	}
 	deleted, left := r.remoteFiles(g)
-	err = g.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.RemoveGuest{ID: id, Guest: guest} })
+	err = g.Lease.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.RemoveGuest{ID: id, Guest: guest} })
 	if err != nil && api.AsError(err).Code != api.NotFound { // NotFound means that an earlier attempt removed the lease record
 		return report, err
 	}
-	if err := g.Remove(); err != nil {
+	if err := g.Removal.Remove(); err != nil {
 		return report, err
 	}
 	select {
-	case <-g.CleanupDone():
+	case <-g.Removal.CleanupDone():
 	case <-ctx.Done():
 		return report, ctx.Err()
 	}
@@ -143,7 +143,7 @@ func (r *Remover) removeInStep(ctx context.Context, g *guest.Guest, op *guest.Op
 		}
 	}
 	text := g.Name() + " and its disks removed"
-	if report = g.RemovalReport(); len(report.Left) > 0 {
+	if report = g.Removal.RemovalReport(); len(report.Left) > 0 {
 		text = g.Name() + " removed, but not all of its disks"
 	}
 	r.Journal.Record(events.Info, "guest-removed", g.Name(), text)
@@ -152,7 +152,7 @@ func (r *Remover) removeInStep(ctx context.Context, g *guest.Guest, op *guest.Op
 
 // forceWarning completes a hint that suggests --force.
 func forceWarning(g *guest.Guest) string {
-	if g.CheckHeld() == nil {
+	if g.Gate.CheckHeld() == nil {
 		return ""
 	}
 	return " The guest has gone to another site, so --force also discards later changes to its disks here."

@@ -64,7 +64,7 @@ func (a *Adopter) LoadCore() error {
 	}
 	for _, g := range a.Guests.List() {
 		if !seated[g.ID] {
-			if err := g.FinishRemovalWithoutLease(); err != nil {
+			if err := g.Removal.FinishRemovalWithoutLease(); err != nil {
 				return err
 			}
 		}

@@ -60,7 +60,7 @@ func (s *Service) Leave(ctx context.Context) error {
 	}
 	for _, g := range foreign {
 		select {
-		case <-g.CleanupDone():
+		case <-g.Removal.CleanupDone():
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -115,7 +115,7 @@ func (s *Service) forgetCluster(ctx context.Context) (foreign []*guest.Guest, er
 // ones have expired. The remaining guests are unprotected and need no lease.
 func (s *Service) becomeStandalone(ctx context.Context, foreign []*guest.Guest) error {
 	for _, g := range foreign { // first, because nothing tells whose they are after a crash
-		if err := g.LabelAsLeft(); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := g.Metadata.LabelAsLeft(); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("leave the cluster: record that %s belongs to another node: %w", g.Name(), err)
 		}
 	}

@@ -238,7 +238,7 @@ func (d *Drainer) shutDownWithCluster(ctx context.Context, g *guest.Guest, wasKi
 	}
 
 	g.BeginStopForNodeShutdown()
-	outcome, err := g.ShutDown(context.WithoutCancel(ctx), m, g.StopTimeoutWithin(ctx, replicaReserve))
+	outcome, err := g.Power.ShutDown(context.WithoutCancel(ctx), m, g.Power.StopTimeoutWithin(ctx, replicaReserve))
 	if err != nil {
 		return false, err
 	}
@@ -256,12 +256,12 @@ func (d *Drainer) completeReplica(ctx context.Context, g *guest.Guest) error {
 	ctx, cancel := context.WithTimeout(ctx, resyncTime)
 	defer cancel()
 
-	err := g.CompleteReplica(ctx)
+	err := g.Replica.CompleteReplica(ctx)
 	for range retries {
 		if err == nil || !wait.Sleep(ctx, time.Second) {
 			break
 		}
-		err = g.CompleteReplica(ctx)
+		err = g.Replica.CompleteReplica(ctx)
 	}
 	return err
 }

@@ -335,10 +335,10 @@ func (d *Drainer) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 			return migrateErr
 		}
 		d.prepareColdSwitchover(ctx, g, migrateErr)
-		return g.SwitchOver(ctx)
+		return g.Switchover.SwitchOver(ctx)
 	case d.isReplicated(g) && !d.topology.HasBetterHost(ctx, g):
 		if g.IsRunning() || g.ShouldRun() {
-			return g.SwitchOver(ctx)
+			return g.Switchover.SwitchOver(ctx)
 		}
 		if d.transferStopped(ctx, g) == nil {
 			return nil
@@ -358,7 +358,7 @@ func (d *Drainer) prepareColdSwitchover(ctx context.Context, g *guest.Guest, mig
 }
 
 func (d *Drainer) transferStopped(ctx context.Context, g *guest.Guest) error {
-	err := g.TransferStoppedGuest(ctx)
+	err := g.Switchover.TransferStoppedGuest(ctx)
 	if err == nil {
 		d.Journal.Record(events.Info, "guest-handed-over", g.Name(), fmt.Sprintf("%s, which is stopped, switched over to %s", g.Name(), g.OwnerName()))
 	}

@@ -27,13 +27,13 @@ func (d *Drainer) RunSpaceEvacuation(ctx context.Context) {
 	triedAt := map[string]time.Time{}
 	task.Every(ctx, spaceCheckInterval, func() {
 		for _, g := range d.Guests.ListInvolved() {
-			if time.Since(triedAt[g.ID]) < spaceRetryDelay || !d.mayLeaveForSpace(g) || g.PoolToLeave() == "" {
+			if time.Since(triedAt[g.ID]) < spaceRetryDelay || !d.mayLeaveForSpace(g) || g.Space.PoolToLeave() == "" {
 				continue
 			}
 
 			// Both nodes need fresh figures: this one to decide, and the partner to hold a failback.
 			err := d.Peers.SyncIfReachable(ctx, d.Peers.PartnerOf(g.ID))
-			pool := g.PoolToLeave()
+			pool := g.Space.PoolToLeave()
 			if err == nil && pool != "" {
 				d.migrateForSpace(ctx, g, pool)
 				triedAt[g.ID] = time.Now()

@@ -104,7 +104,7 @@ func (m *Migrator) migrateGuest(ctx context.Context, g *guest.Guest, options api
 func (m *Migrator) runMigration(ctx context.Context, g *guest.Guest, op *guest.Operation, initial api.Migration, options api.MigrationOptions,
 	draining bool, progress func(api.Migration),
 ) (api.Migration, error) {
-	if err := g.KeepRemovedDisksIfIdle(ctx); err != nil {
+	if err := g.RemovedDisks.KeepRemovedDisksIfIdle(ctx); err != nil {
 		return initial, service.Prefixed("migrate "+g.Name(), err)
 	}
 	if options.To == m.Node {

@@ -16,7 +16,7 @@ import (
 // replica is already up to date. Only a destination on an older release without ledgers qualifies. With
 // ledgers, a resync is cheap and also detects edits made outside vmctl. A damaged image is never copied.
 func (j *migrationJob) ReuseReplica(ctx context.Context) bool {
-	if damage, _ := j.guest.ImageDamage(ctx); damage != "" { // CopyDisks reports an error
+	if damage, _ := j.guest.Images.ImageDamage(ctx); damage != "" { // CopyDisks reports an error
 		return j.isReplicaCurrent(ctx)
 	}
 	info := j.Peers.Info(j.status.To)
@@ -36,8 +36,8 @@ func (j *migrationJob) CopyDisks(ctx context.Context, progress func(migrate.Disk
 		progress(migrate.DiskProgress{Fraction: fraction, RemainingSeconds: now.ResyncTimeLeft(time.Now()).Seconds()})
 	})
 	if err != nil && ctx.Err() == nil {
-		j.guest.SuspectImages()
-		if damage, _ := j.guest.ImageDamage(ctx); damage != "" && j.isReplicaCurrent(ctx) { // TransferStopped fails over to the replica
+		j.guest.Images.SuspectImages()
+		if damage, _ := j.guest.Images.ImageDamage(ctx); damage != "" && j.isReplicaCurrent(ctx) { // TransferStopped fails over to the replica
 			return nil
 		}
 	}
@@ -46,12 +46,12 @@ func (j *migrationJob) CopyDisks(ctx context.Context, progress func(migrate.Disk
 
 // TransferStopped makes the destination the guest's owner, unless the guest has been started.
 func (j *migrationJob) TransferStopped(ctx context.Context) error {
-	return j.guest.TransferStoppedGuest(ctx)
+	return j.guest.Switchover.TransferStoppedGuest(ctx)
 }
 
 // TakeBack takes the guest over from a destination that has failed.
 func (j *migrationJob) TakeBack(ctx context.Context) error {
-	return j.guest.TakeOverIfStopped(ctx, "it has failed at the end of a migration")
+	return j.guest.Takeover.TakeOverIfStopped(ctx, "it has failed at the end of a migration")
 }
 
 // AllowStart lifts the block that an offline migration puts on starting the guest.

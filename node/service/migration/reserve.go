@@ -236,7 +236,7 @@ func (j *migrationJob) checkDiskSpace(ctx context.Context) string {
 	}
 	needed, spaces := map[string]int64{}, map[string]admission.FreeDiskSpace{}
 	for _, d := range j.guest.Spec().LocalDisks() {
-		info, err := j.guest.InspectDisk(ctx, d)
+		info, err := j.guest.Images.InspectDisk(ctx, d)
 		if err != nil {
 			return err.Error()
 		}

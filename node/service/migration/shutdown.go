@@ -263,7 +263,7 @@ func switchOverInTurn(ctx context.Context, g *guest.Guest, slots chan struct{}) 
 		slots <- struct{}{}
 		defer func() { <-slots }()
 	}
-	return g.SwitchOver(ctx)
+	return g.Switchover.SwitchOver(ctx)
 }
 
 // stopUnlessMoved shuts a guest down if its switchover has failed. reason then says how it stopped and why.
@@ -285,9 +285,9 @@ func (d *Drainer) stopAfterFailedMove(ctx context.Context, g *guest.Guest, switc
 		return !g.IsOwner(), "it has stopped", nil
 	}
 	g.BeginStopForNodeShutdown() // prevents a restart on this node
-	timeout := g.StopTimeoutWithin(ctx, min(killMargin, timeLeft(ctx)/10))
+	timeout := g.Power.StopTimeoutWithin(ctx, min(killMargin, timeLeft(ctx)/10))
 	// ShutDown kills QEMU after the timeout, because the host goes down regardless.
-	outcome, err := g.ShutDown(context.WithoutCancel(ctx), m, timeout)
+	outcome, err := g.Power.ShutDown(context.WithoutCancel(ctx), m, timeout)
 	if err != nil {
 		return false, "", fmt.Errorf("it could not be moved to another node (%w) and could not be stopped: %w", switchoverErr, err)
 	}

@@ -149,13 +149,13 @@ func (j *migrationJob) pauseIfRunning(ctx context.Context) (time.Time, error) {
 
 // SwitchOver sends the last pre-copy round and makes the destination the guest's owner.
 func (j *migrationJob) SwitchOver(ctx context.Context, onPhase func(migrate.Phase)) error {
-	return j.guest.SwitchOverWithProgress(ctx, onPhase)
+	return j.guest.Switchover.SwitchOverWithProgress(ctx, onPhase)
 }
 
 // SwitchOverPostCopy makes the destination the guest's owner without sending the guest's memory
 // first.
 func (j *migrationJob) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Phase)) error {
-	return j.guest.SwitchOverPostCopy(ctx, onPhase)
+	return j.guest.Switchover.SwitchOverPostCopy(ctx, onPhase)
 }
 
 // ServedBytes returns how much memory this node has served in all post-copy migrations of the

@@ -80,7 +80,7 @@ func NewStoppedGuest(t *testing.T) *StoppedGuest {
 	}).NewGuestFromRecord(statetest.ID, record, records.LocalState{})
 	g.Guest.SetOwner("a", 1)
 	g.FinishLeftoverQEMUCheck()
-	err = g.RequestFromLeaseCore(t.Context(), func(id uint64, guest ha.GuestID) ha.Event {
+	err = g.Lease.RequestFromLeaseCore(t.Context(), func(id uint64, guest ha.GuestID) ha.Event {
 		return ha.AddGuest{ID: id, Record: ha.GuestRecord{Guest: guest, Level: ha.LevelNone}}
 	})
 	if err != nil {

@@ -243,7 +243,7 @@ func (c *Cloner) startFromMemory(ctx context.Context, g *guest.Guest, op *guest.
 		if now := g.State(); now.ShouldRun() || now.LocalState().Epoch != 0 { // the memory would not fit what the guest has written
 			return api.Errorf(api.Conflict, "resume %s: it has been started meanwhile", g.Name())
 		}
-		return (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
+		return g.Restorer.Restore(ctx, plan)
 	})
 	if err != nil {
 		return false, err

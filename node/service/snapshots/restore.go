@@ -79,7 +79,7 @@ func (r *Restorer) revert(ctx context.Context, g *guest.Guest, op *guest.Operati
 	progress func(api.SnapshotProgress),
 ) (work api.SnapshotProgress, err error) {
 	params := operation.RestoreParams{Snapshot: snap.Name} // the name that the user knows, even if the snapshot is salvaged
-	if g.CheckHeld() != nil {
+	if g.Gate.CheckHeld() != nil {
 		return work, api.Errorf(api.Unsafe, "restore %s: it has gone to another site, whose disks replace these when it returns", g.Name()).
 			WithHint("Bring it back first, with `vmctl dr move`, or restore it under another name.")
 	}
@@ -238,7 +238,7 @@ func (r *Restorer) restore(ctx context.Context, g *guest.Guest, snap storedSnaps
 			if err := g.RefuseIf(ctx, "restore", guest.InTransition); err != nil {
 				return err
 			}
-			return (guest.SnapshotRestorer{Guest: g}).Restore(ctx, plan)
+			return g.Restorer.Restore(ctx, plan)
 		})
 	})
 }

@@ -70,7 +70,7 @@ func (s *Viewer) withHealth(ctx context.Context, g *guest.Guest, v api.VM) api.V
 // canTakeOver reports whether a command would move a stopped guest from its lost owner to its replica. A node outside the
 // pair does not know whether that replica is current, and leaves the refusal to the command.
 func (s *Viewer) canTakeOver(ctx context.Context, g *guest.Guest) bool {
-	node := g.TakeoverNode(ctx)
+	node := g.Takeover.TakeoverNode(ctx)
 	if node != s.Node {
 		return node != ""
 	}

@@ -180,7 +180,7 @@ func (d *Diverged) RunPruning(ctx context.Context) {
 			for _, list := range d.OnOtherNodes(g) {
 				elsewhere = append(elsewhere, list...)
 			}
-			g.Secondary.Diverged.Prune(d.policy, elsewhere, func() bool { return g.IsReplicaInSync(ctx) })
+			g.Secondary.Diverged.Prune(d.policy, elsewhere, func() bool { return g.Lease.IsReplicaInSync(ctx) })
 		}
 	})
 }

@@ -123,7 +123,7 @@ func (t *grown) entryOf(g *guest.Guest, stored registry.Entry) (registry.Entry, 
 	}
 	e := registry.Entry{Name: g.Name(), Seat: now.Seat(), Owner: t.Node, Partner: now.Partner(), Epoch: now.Epoch()}
 	if !isSettled(now) {
-		e.CopyBytes = g.CopyBytes.Load()
+		e.CopyBytes = g.Seat.CopyBytes()
 	}
 	return e, nil
 }

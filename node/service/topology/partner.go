@@ -220,8 +220,8 @@ func (t *grown) changeSeat(ctx context.Context, g *guest.Guest, move *guest.Oper
 		return false, api.Errorf(api.Unreachable, "node %s does not answer: %v", choice.Host, err)
 	}
 	reason := cause + "; " + choice.Reason
-	g.CopyBytes.Store(next.CopyBytes)
-	if err := g.ChangePair(ctx, move, next.Seat, reason); err != nil {
+	g.Seat.SetCopyBytes(next.CopyBytes)
+	if err := g.Seat.ChangePair(ctx, move, next.Seat, reason); err != nil {
 		return false, err
 	}
 	if g.Spec().Protection.Level != specs.ProtectNone {

@@ -181,7 +181,7 @@ func (p *placer) updateRecord(g *guest.Guest) {
 	g.TryStep(func() {
 		var err error
 		if isStale && g.IsOwner() {
-			err = g.RecordSeat("")
+			err = g.Seat.RecordSeat("")
 		} else if isDueToSettle(g.State()) {
 			err = markSettled(g)
 		}

@@ -17,7 +17,7 @@ func AddRecoverers(r guest.Recoverers) {
 func recoverReplicaMove(ctx context.Context, g *guest.Guest, op operation.Stored[operation.MoveParams]) (isCompleted bool, _ error) {
 	err := g.StepInBackground(ctx, func() error {
 		isCompleted = op.Params.Destination == g.State().Partner() || op.Params.Destination == g.NodeName()
-		return g.RepairLeaseRecord(ctx)
+		return g.Lease.RepairLeaseRecord(ctx)
 	})
 	return isCompleted, err
 }

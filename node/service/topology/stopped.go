@@ -26,7 +26,7 @@ func resyncStoppedGuest(ctx context.Context, g *guest.Guest) error {
 	var resync func() error
 	_ = g.Step(func() error {
 		if isAtRest(g.State()) && !g.Activity().Uses(operation.Disks) {
-			resync = g.BeginBackgroundResync(ctx, func() error { return markSettled(g) })
+			resync = g.Replica.BeginBackgroundResync(ctx, func() error { return markSettled(g) })
 		}
 		return nil
 	})

@@ -204,7 +204,7 @@ func (s *stoppedWatch) findsDamage(ctx context.Context, edited bool, err error) 
 	case err != nil:
 		damage, s.examinedAt = events.JoinLines(err.Error()), time.Time{}
 	case !edited || damage == "" || s.isStillBeingEdited() || time.Since(s.examinedAt) > maxResyncBackoff:
-		damage, _ = s.guest.ImageDamage(ctx) // in doubt, the replica is outdated, but the resync examines the images again
+		damage, _ = s.guest.Images.ImageDamage(ctx) // in doubt, the replica is outdated, but the resync examines the images again
 		s.examinedAt = time.Now()
 	}
 	s.guest.SetKnownDamage(damage)

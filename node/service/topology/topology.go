@@ -171,7 +171,7 @@ func (s *Service) AddToLeaseCore(ctx context.Context, g *guest.Guest, epoch uint
 	if err := cmp.Or(s.grown.thirdVotes.Configure(ctx, placed.Partner), s.core.AddSeat(ctx, placed.Partner, record)); err != nil {
 		return err
 	}
-	if err := g.RecordSeat(placed.Reason); err != nil {
+	if err := g.Seat.RecordSeat(placed.Reason); err != nil {
 		g.Log.Warn("cannot store the guest's seat; will retry", "error", err)
 	}
 	return nil

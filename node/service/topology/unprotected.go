@@ -39,7 +39,7 @@ func (s *Service) releaseReplicas(ctx context.Context) {
 			info := s.Peers.Info(now.Partner())
 			// Release 0.3.0 would also delete disks from which the guest has run there, whatever writes they have.
 			if _, hasCopy := info.ReplicaPools[g.ID]; hasCopy && info.KeepsWrites {
-				err := g.ReleaseReplica(ctx)
+				err := g.Replica.ReleaseReplica(ctx)
 				if errors.Is(err, guest.ErrDiskNotIntact) {
 					delay := min(max(2*last.delay, releaseInterval), maxRecheckDelay)
 					rechecks[g.ID] = recheck{time.Now().Add(delay), delay}
