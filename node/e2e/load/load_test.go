@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/packaging/lab"
 	"vmctl/store/needtest"
 )
@@ -39,26 +40,42 @@ func TestExactCheckpoints(t *testing.T) {
 
 // TestFailoverInOverload cuts the power while the guest dirties several times what the link carries.
 func TestFailoverInOverload(t *testing.T) {
-	for _, level := range []string{"resume", "ft"} {
+	// With ft, the owner gives up a replica whose checkpoints keep the guest's output waiting for seconds.
+	for level, bitsPerSecond := range map[string]int{"resume": 400_000_000, "ft": 1_000_000_000} {
 		t.Run(level, func(t *testing.T) {
 			p := newPair(t, level, nil)
-			p.must(p.Owner.LimitBandwidth(t.Context(), 400_000_000))
+			p.must(p.Owner.LimitBandwidth(t.Context(), bitsPerSecond))
 
 			for round := range *failovers {
 				if round > 0 {
 					p.rejoin()
 				}
-				p.must(p.AwaitCheckpoint(t.Context()))
-				time.Sleep(rand.N(2 * time.Second))
-
-				view, err := p.Show(t.Context())
-				p.must(err)
-				p.must(lab.ReplicaSynced(view))
+				view := p.awaitRandomSyncedMoment()
 				t.Logf("power cut with a checkpoint of %d MiB that is %v old", view.Checkpoint.Bytes>>20, time.Since(view.Checkpoint.Time.Time))
 				p.failOver()
 			}
 		})
 	}
+}
+
+// awaitRandomSyncedMoment tries again if the owner has given up its replica, because nothing fails over then.
+func (p *pair) awaitRandomSyncedMoment() (view api.VM) {
+	p.t.Helper()
+	ctx := p.t.Context()
+	p.must(lab.Eventually(ctx, 3*time.Minute, func() error {
+		err := p.AwaitCheckpoint(ctx)
+		if err != nil {
+			return err
+		}
+		time.Sleep(rand.N(2 * time.Second))
+
+		view, err = p.Show(ctx)
+		if err != nil {
+			return err
+		}
+		return lab.ReplicaSynced(view)
+	}))
+	return view
 }
 
 // TestFullTmpfs takes all free space from each host's RAM directory. A write through a mapping would then kill an agent.
