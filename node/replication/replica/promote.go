@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"vmctl/store/filelock"
 	"vmctl/vm/memory"
 )
 
@@ -272,7 +273,7 @@ func Remove(cfg Config) error {
 	if err != nil {
 		return fmt.Errorf("remove replica of %s: %w", cfg.Name, err)
 	}
-	defer flock.Close()
+	defer filelock.UnlockAndClose(flock)
 	r := &Replica{cfg: cfg}
 	if err := errors.Join(r.removeFiles(), os.RemoveAll(cfg.Dir)); err != nil {
 		return fmt.Errorf("remove replica of %s: %w", cfg.Name, err)

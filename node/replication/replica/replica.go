@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"vmctl/store/durable"
+	"vmctl/store/filelock"
 	"vmctl/vm/memory"
 
 	"golang.org/x/sys/unix"
@@ -142,7 +143,7 @@ func Open(ctx context.Context, cfg Config) (*Replica, error) {
 	}
 	r.flock = flock
 	if err := errors.Join(ctx.Err(), r.load()); err != nil {
-		return nil, errors.Join(fmt.Errorf("open replica of %s: %w", cfg.Name, err), flock.Close())
+		return nil, errors.Join(fmt.Errorf("open replica of %s: %w", cfg.Name, err), filelock.UnlockAndClose(flock))
 	}
 	r.lock <- struct{}{}
 	return r, nil
@@ -319,7 +320,7 @@ func (r *Replica) Close() error {
 	if r.flock == nil {
 		return nil
 	}
-	err := r.flock.Close()
+	err := filelock.UnlockAndClose(r.flock)
 	r.flock = nil
 	return err
 }

@@ -17,6 +17,7 @@ import (
 	"vmctl/vm/memory"
 
 	"github.com/vmihailenco/msgpack/v5"
+	"golang.org/x/sys/unix"
 )
 
 func TestCloseEndsItsReceivers(t *testing.T) {
@@ -345,4 +346,20 @@ func FuzzReceiver(f *testing.F) {
 			t.Fatalf("status %+v", got)
 		}
 	})
+}
+
+// A child process has a copy of every descriptor until it executes its program.
+func TestCloseUnlocksDespiteACopyOfTheDescriptor(t *testing.T) {
+	cfg := configIn(t, t.TempDir())
+	r := mustOpen(t, cfg)
+	inherited, err := unix.Dup(int(r.flock.Fd()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(inherited)
+
+	err = errors.Join(r.Close(), Remove(cfg))
+	if err != nil {
+		t.Error(err)
+	}
 }

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/store/durable"
+	"vmctl/store/filelock"
 	"vmctl/store/mounts"
 	"vmctl/vm/disk"
 )
@@ -397,7 +398,7 @@ func (d *Disk) closeFiles() error {
 		all = append(all, d.held.file.Close())
 	}
 	if d.image != nil {
-		all = append(all, d.image.Close())
+		all = append(all, filelock.UnlockAndClose(d.image.File))
 	}
 	return errors.Join(all...)
 }

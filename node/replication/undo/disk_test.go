@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"vmctl/store/durable"
 )
 
@@ -180,4 +182,16 @@ func TestGrowRefuses(t *testing.T) {
 	if err := d.Rollback(1); !errors.Is(err, ErrDamaged) {
 		t.Errorf("a segment of a larger disk: %v", err)
 	}
+}
+
+// A child process has a copy of every descriptor until it executes its program.
+func TestCloseUnlocksDespiteACopyOfTheDescriptor(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "d")
+	d := mustOpen(t, path, 10240)
+	inherited, err := unix.Dup(int(d.image.Fd()))
+	must(t, err)
+	defer unix.Close(inherited)
+
+	must(t, d.Close())
+	must(t, GrowImage(durable.FileSystem{}, path, 10240, 20480))
 }

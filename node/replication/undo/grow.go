@@ -7,6 +7,7 @@ import (
 	"io"
 
 	"vmctl/store/durable"
+	"vmctl/store/filelock"
 	"vmctl/vm/disk"
 )
 
@@ -30,7 +31,7 @@ func GrowImage(files durable.FileSystem, path string, oldSize, newSize int64) (e
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, image.Close()) }()
+	defer func() { err = errors.Join(err, filelock.UnlockAndClose(image.File)) }()
 	if err := lockImage(image, path); err != nil {
 		return err
 	}

@@ -1,0 +1,2 @@
+// Package filelock releases the locks of flock(2) reliably.
+package filelock
