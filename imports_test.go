@@ -18,11 +18,11 @@ import (
 var layers = []string{
 	".",
 	"node/cli node/e2e",
-	"packaging node/demo",
+	"packaging node/demo node/nodetest",
 	"node node/witness node/apply",
 	"node/monitor node/service/agenttest node/service/attachments node/service/backup node/service/dr " +
 		"node/service/selfcheck node/service/transfer node/service/upgrades",
-	"node/service/snapshots",
+	"node/service/components node/service/snapshots",
 	"node/service/balance node/service/disks node/service/migration",
 	"node/service/guests",
 	"node/service/status",
@@ -70,7 +70,7 @@ var allowedImporters = map[string][]string{
 	"github.com/vishvananda/netlink":      {"vm", "node/e2e", "packaging"},
 	"github.com/digitalocean/go-qemu/qmp": {"vm"},
 	"github.com/minio/minio-go/v7":        {"snapshot"},
-	"vmctl/vm/qmp":                        {"vm", "node/e2e", "node/service/agenttest", "packaging"},
+	"vmctl/vm/qmp":                        {"vm", "node/e2e", "packaging"},
 }
 
 // edge lists the directories whose packages serve, call or present the HTTP API. Only these
@@ -78,7 +78,7 @@ var allowedImporters = map[string][]string{
 // HTTP types do not become the domain model.
 var edge = []string{
 	"node/api", "node/apply", "node/remote", "node/audit", "node/backupconfig", "node/cli", "node/demo", "node/e2e", "node/metrics",
-	"node/monitor", "node/peerapi", "node/service", "node/web", "node/witness", "packaging",
+	"node/monitor", "node/nodetest", "node/peerapi", "node/service", "node/web", "node/witness", "packaging",
 }
 
 // isEdge reports whether a package may import node/api. A package below node/ may do so only if the
@@ -154,7 +154,7 @@ func checkImport(from, to string, test bool) string {
 		return from + " imports " + to + ": the core must not depend on a package at the edge"
 	case layer == target, layerLevels[target] < layerLevels[layer], test && layerLevels[target] == layerLevels[layer]:
 		return ""
-	case test && target == "node/service/agenttest" && within(from, "vmctl/node/service"):
+	case test && (target == "node/service/agenttest" || target == "node/nodetest") && within(from, "vmctl/node/service"):
 		return ""
 	}
 	return from + " imports " + to + ": a package may import only from its own layer or a lower one"

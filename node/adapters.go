@@ -67,6 +67,10 @@ type advertiser interface {
 	Advertise(*cluster.NodeInfo)
 }
 
+type advertiserFunc func(*cluster.NodeInfo)
+
+func (f advertiserFunc) Advertise(info *cluster.NodeInfo) { f(info) }
+
 // localSide implements cluster.Local.
 type localSide struct{ n *Node }
 

@@ -110,6 +110,8 @@ type Config struct {
 	Host    ServiceManager `yaml:"-"` // nil selects this host's systemd, if any
 	BootID  string         `yaml:"-"` // empty selects the kernel's boot ID
 
+	Environment Environment `yaml:"-"` // nil selects this host
+
 	dirsFile string // path of the file that remembers the agent's directories across reboots; optional
 }
 
@@ -217,7 +219,7 @@ func (c *Config) check() error {
 		c.Host = systemd.NewManager(c.Log)
 	}
 	if c.BootID == "" {
-		c.BootID = vm.HostBootID()
+		c.BootID = c.environment().Boot().ID()
 	}
 	if c.ShutdownTimeout < 0 || c.ShutdownTimeout > time.Hour {
 		return api.Errorf(api.Usage, "shutdown-timeout %v: use at most one hour", c.ShutdownTimeout)
@@ -237,6 +239,13 @@ func (c *Config) check() error {
 		return api.Errorf(api.Usage, "--runtime-dir: %v", err)
 	}
 	return nil
+}
+
+func (c *Config) environment() Environment {
+	if c.Environment == nil {
+		return thisHost{}
+	}
+	return c.Environment
 }
 
 // makeDir creates the directory given by the named flag, accessible to root only.

@@ -60,7 +60,7 @@ const causeStateDir = "state-dir"
 // checkDirs rejects directory settings with which the agent would lose track of its guests or its
 // cluster.
 func (c *Config) checkDirs() error {
-	for _, launch := range guard.ListRunning() {
+	for _, launch := range c.environment().RunningGuards() {
 		if err := c.checkRunning(launch); err != nil {
 			return err
 		}

@@ -73,7 +73,7 @@ func TestBadFramesFromMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	member, _, err := transport.JoinCluster(ctx, a.addr, token, transport.JoinRequest{Node: "b", Addr: freeAddr(t)})
+	member, _, err := transport.JoinCluster(ctx, transport.TCP{}, a.addr, token, transport.JoinRequest{Node: "b", Addr: freeAddr(t)})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,7 +26,7 @@ type probedHost struct {
 
 // probeHost detects the host's QEMU, memory and accelerator.
 func probeHost(ctx context.Context, config Config) (h probedHost, err error) {
-	if h.Host, err = vm.ProbeHost(strings.TrimPrefix(config.Accel, specs.AccelAuto)); err != nil {
+	if h.Host, err = config.environment().ProbeHost(strings.TrimPrefix(config.Accel, specs.AccelAuto)); err != nil {
 		return h, fmt.Errorf("this host cannot run guests yet: %w", err)
 	}
 	forGuests, reserve, err := config.memoryLimits(h.Memory)

@@ -21,6 +21,7 @@ import (
 	"vmctl/node/monitor"
 	"vmctl/node/records"
 	"vmctl/node/service"
+	"vmctl/node/service/components"
 	"vmctl/node/service/devices"
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/membership"
@@ -36,6 +37,7 @@ import (
 // Node is a running agent.
 type Node struct {
 	config Config
+	env    Environment
 	log    *slog.Logger
 	db     *store.DB
 	base   service.Base
@@ -56,6 +58,7 @@ type Node struct {
 	drainer     *migration.Drainer
 	restorer    *snapshots.Restorer
 
+	components  components.Services
 	backend     api.Backend
 	handlers    map[string]transport.ConnHandler // for connections from other nodes, by purpose
 	advertisers []advertiser
@@ -105,7 +108,10 @@ func Run(ctx context.Context, config Config, onReady func(*Node)) (err error) {
 	if config.defaultRAMDir {
 		defer mountRAMDir(config.RAMDir, config.Log)()
 	}
-	n := &Node{config: config, log: config.Log, db: db, adopted: make(chan struct{}), handlers: map[string]transport.ConnHandler{}}
+	n := &Node{
+		config: config, env: config.environment(), log: config.Log, db: db,
+		adopted: make(chan struct{}), handlers: map[string]transport.ConnHandler{},
+	}
 	if err := n.wire(ctx); err != nil {
 		return err
 	}
@@ -186,8 +192,8 @@ func (n *Node) runTasks(ctx context.Context, peerSockets cluster.Sockets) {
 	n.handlers[vote.PurposeVote] = n.base.Peers.AfterVetting(n.handlers[vote.PurposeVote])
 	n.core.CountVote = n.base.Peers.CountVote
 	n.handlers[cluster.ConnPurposeDirectory] = n.base.Peers.ServeDirectory
-	n.run(n.base.Peers.SearchLostNodes, n.membership.WatchStanding, n.membership.MaintainEtcd)
-	n.run(n.drainer.RunSpaceEvacuation, n.drainer.CompleteOrphanedShutdown)
+	n.runService(n.base.Peers.SearchLostNodes, n.membership.WatchStanding, n.membership.MaintainEtcd)
+	n.runService(n.drainer.RunSpaceEvacuation, n.drainer.CompleteOrphanedShutdown)
 	handlers := lease.Handlers{
 		Guests: n.membership.GuestActions(), Send: links.Send, OnNotice: n.leaseAlarms.OnNotice,
 		Fence: func(order ha.Fence) {
@@ -211,6 +217,11 @@ const adoptTimeout = 3 * time.Second
 // APISocketPath returns the path of the API socket.
 func (n *Node) APISocketPath() string { return n.config.APISocketPath() }
 
+// ownClient returns a client of this agent's API.
+func (n *Node) ownClient() *api.Client {
+	return api.NewClientWithDialer(n.APISocketPath(), n.env.UnixSockets().Dial)
+}
+
 // IsLeaseProtocolResponsive reports whether the goroutine of the lease state machine responds
 // within timeout.
 func (n *Node) IsLeaseProtocolResponsive(ctx context.Context, timeout time.Duration) bool {
@@ -219,6 +230,9 @@ func (n *Node) IsLeaseProtocolResponsive(ctx context.Context, timeout time.Durat
 	return n.core.WithLeaseStateMachine(ctx, func(*ha.LeaseCore) {}) == nil
 }
 
+// Components returns the parts that tests call directly.
+func (n *Node) Components() components.Services { return n.components }
+
 // Name returns the node's name.
 func (n *Node) Name() string { return n.config.Name }
 
@@ -226,7 +240,9 @@ func (n *Node) Name() string { return n.config.Name }
 // this state directory, but another agent may still use the same socket path.
 func (n *Node) listenAPI() (net.Listener, error) {
 	path := n.config.APISocketPath()
-	if conn, err := net.DialTimeout("unix", path, time.Second); err == nil {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	if conn, err := n.env.UnixSockets().Dial(ctx, path); err == nil {
 		conn.Close()
 		return nil, api.Errorf(api.Conflict, "start the agent: another agent already runs at %s", path).
 			WithHint("Give this agent its own --runtime-dir.")
@@ -234,12 +250,8 @@ func (n *Node) listenAPI() (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("remove the old socket: %w", err)
 	}
-	listener, err := net.Listen("unix", path)
+	listener, err := n.env.UnixSockets().Listen(path)
 	if err != nil {
-		return nil, fmt.Errorf("open the agent's socket: %w", err)
-	}
-	if err := os.Chmod(path, 0o600); err != nil {
-		listener.Close()
 		return nil, fmt.Errorf("open the agent's socket: %w", err)
 	}
 	return listener, nil

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"sync"
 
 	"vmctl/ha/wire"
 	"vmctl/node/api"
@@ -28,6 +29,7 @@ import (
 	"vmctl/node/service/backup"
 	"vmctl/node/service/balance"
 	"vmctl/node/service/capacity"
+	"vmctl/node/service/components"
 	"vmctl/node/service/devices"
 	"vmctl/node/service/disks"
 	"vmctl/node/service/dr"
@@ -50,8 +52,8 @@ import (
 	"vmctl/snapshot"
 	"vmctl/vm"
 	"vmctl/vm/disk"
-	"vmctl/vm/guard"
 	"vmctl/vm/hostdev"
+	"vmctl/vm/specs"
 )
 
 // This file builds the agent's components in the order of their dependencies, and names the goroutines of each.
@@ -60,7 +62,7 @@ import (
 
 // wire reads the stored state, and builds all components.
 func (n *Node) wire(ctx context.Context) (err error) {
-	n.base = service.Base{Node: n.config.Name, StateDir: n.config.StateDir, Log: n.log}
+	n.base = service.Base{Node: n.config.Name, StateDir: n.config.StateDir, Boot: n.env.Boot(), Log: n.log}
 	if n.base.Self, err = cluster.RecordAgentStart(n.db, n.config.Name); err != nil {
 		return err
 	}
@@ -89,6 +91,8 @@ func (n *Node) wire(ctx context.Context) (err error) {
 	if err := p.recoverers.Err(); err != nil {
 		return err
 	}
+	n.advertisers = append(n.advertisers, n.env)
+	n.components = n.collectComponents(&p)
 	if err := n.base.Guests.UndoInterruptedCreations(); err != nil {
 		n.log.Warn("cannot undo the creation of a guest that an earlier agent has left", "error", err)
 	}
@@ -108,7 +112,7 @@ type parts struct {
 	platform      vm.Platform
 	qemu          *vm.InstalledQEMU
 	dryRun        *vm.QEMUDryRunChecker
-	watchdog      *fence.Watchdog
+	watchdog      fence.HostWatchdog
 	planner       *guest.StartPlanner
 	recoverers    guest.Recoverers
 	migrator      *migration.Migrator
@@ -118,27 +122,35 @@ type parts struct {
 	catalog       *backup.Catalog
 	repos         *backup.Repositories
 
-	capacity  *capacity.Service
-	storage   *storage.Service
-	images    *storage.ImageCache
-	uplinks   *uplinks.Advisor
-	self      *status.Host
-	reporter  *membership.Reporter
-	topology  *topology.Service
-	viewer    *status.Viewer
-	status    *status.Service
-	creator   *guests.Creator
-	editor    *guests.Editor
-	power     *guests.Power
-	remover   *guests.Remover
-	targets   *backup.Targets
-	console   *web.Server
-	snapshots *snapshots.Service
-	cloner    *snapshots.Cloner
+	capacity   *capacity.Service
+	storage    *storage.Service
+	images     *storage.ImageCache
+	uplinks    *uplinks.Advisor
+	self       *status.Host
+	reporter   *membership.Reporter
+	topology   *topology.Service
+	viewer     *status.Viewer
+	status     *status.Service
+	creator    *guests.Creator
+	editor     *guests.Editor
+	diskEditor *disks.Editor
+	power      *guests.Power
+	remover    *guests.Remover
+	targets    *backup.Targets
+	console    *web.Server
+	snapshots  *snapshots.Service
+	cloner     *snapshots.Cloner
 }
 
 // run makes each function run in a goroutine of its own, from the agent's start to its end.
 func (n *Node) run(tasks ...func(context.Context)) { n.background = append(n.background, tasks...) }
+
+// runService is like run for the loops of the services.
+func (n *Node) runService(loops ...func(context.Context)) {
+	if n.env.RunsServiceLoops() {
+		n.run(loops...)
+	}
+}
 
 // alarm returns a function that raises or clears an alarm of this host.
 func (n *Node) alarm(kind string) func(on bool, text string) {
@@ -156,7 +168,7 @@ func (n *Node) wireEvents(context.Context, *parts) error {
 
 // wireCluster builds the view of the other nodes, and the lease core.
 func (n *Node) wireCluster(_ context.Context, p *parts) (err error) {
-	members := cluster.NewMembers(n.db, n.config.Name, n.config.paths...)
+	members := cluster.NewMembers(n.db, n.env.Network(), n.config.Name, n.config.paths...)
 	if err := members.Load(); err != nil {
 		return err
 	}
@@ -167,7 +179,7 @@ func (n *Node) wireCluster(_ context.Context, p *parts) (err error) {
 	if err := monitor.Load(members.Peers()...); err != nil {
 		return err
 	}
-	n.core = lease.NewDriver(n.db, n.log, p.presence.LastSeen)
+	n.core = lease.NewDriver(n.db, n.base.Boot, n.log, p.presence.LastSeen)
 	syncer := cluster.NewRecordSyncer(n.db, n.base.Self, members, monitor, n.core, localSide{n}, n.log)
 	n.base.Peers = cluster.NewPeers(syncer, p.presence, n.core, func(uuid string) string { return n.base.Guests.SeatPartner(uuid) })
 	n.handlers[cluster.ConnPurposeRecordSync], n.handlers[cluster.ConnPurposePresence] = syncer.ServeSync, n.base.Peers.ServePresence
@@ -182,17 +194,17 @@ func (n *Node) wirePlatform(ctx context.Context, p *parts) (err error) {
 	if p.pools, err = pool.Open(n.db, config.Name, config.StateDir, reportLeft); err != nil {
 		return err
 	}
-	p.watchdog = fence.NewWatchdog(fence.WatchdogConfig{
+	p.watchdog = n.env.Watchdog(fence.WatchdogConfig{
 		Device: config.Watchdog, Socket: filepath.Join(config.RuntimeDir, "watchdog.sock"), LogPath: filepath.Join(config.StateDir, "watchdog.log"),
 		VmctlBinaryPath: p.program, Alarm: n.alarm("watchdog"), LeaseDuration: n.core.LeaseDuration, Log: n.log,
 	})
-	checkEnv := vm.QEMUCompatCheckEnv{Host: p.host.Host, RuntimeDir: config.RuntimeDir, RAMDir: config.RAMDir}
+	p.platform = n.env.Platform(ctx, p.program, n.log)
+	checkEnv := vm.QEMUCompatCheckEnv{Host: p.host.Host, RuntimeDir: config.RuntimeDir, RAMDir: config.RAMDir, StartTrial: p.platform.StartTrial}
 	if err := vm.RemoveStaleCompatCheckFiles(checkEnv); err != nil {
 		n.log.Warn("cannot remove the test files of an earlier agent", "error", err)
 	}
 	p.qemu = vm.NewInstalledQEMU(p.host.QEMU)
 	p.dryRun = vm.NewQEMUDryRunChecker(checkEnv, p.qemu)
-	p.platform = vm.NewPlatform(p.program, guard.DetectLauncher(ctx), n.log)
 	if p.platform.DirtyPageMode, err = dirtyTrackingSelector(config.DirtyTracking); err != nil {
 		return err
 	}
@@ -225,8 +237,8 @@ func (n *Node) wireGuests(ctx context.Context, p *parts) error {
 	n.base.Guests = manager
 	n.prober = monitor.NewProber(n.base, n.core)
 	maps.Copy(n.handlers, manager.ReplicationHandlers())
-	n.run(manager.Run, manager.ExpirePostCopyMemory, n.prober.Run, func(ctx context.Context) { p.planner.Run(ctx, manager, p.uplinkMonitor) },
-		func(ctx context.Context) { manager.RecoverOperations(ctx, p.recoverers) })
+	n.run(manager.Run, manager.ExpirePostCopyMemory, n.prober.Run, func(ctx context.Context) { p.planner.Run(ctx, manager, p.uplinkMonitor) })
+	n.runService(func(ctx context.Context) { manager.RecoverOperations(ctx, p.recoverers) })
 	return nil
 }
 
@@ -239,7 +251,7 @@ func (n *Node) wireNetworks(_ context.Context, p *parts) error {
 	}
 	tunnels := &hostnet.PrivateNetworkTunnels{Peers: peers, Log: n.log, GuestSpecs: n.base.Guests.Specs}
 	n.handlers[hostnet.ConnPurposePrivateNetwork] = tunnels.ReceivePeerFrames
-	n.run(p.uplinkMonitor.Run, tunnels.Run)
+	n.runService(p.uplinkMonitor.Run, tunnels.Run)
 	return nil
 }
 
@@ -249,9 +261,10 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 	if err != nil {
 		return err
 	}
-	n.hardware = hardware.New(n.base, p.host.Host, p.host.qemuVersion, p.dryRun, p.host.accelerator, p.platform.CheckPrerequisites)
+	checkPrerequisites := func(spec specs.Spec) error { return n.env.CheckPrerequisites(p.platform, spec) }
+	n.hardware = hardware.New(n.base, p.host.Host, p.host.qemuVersion, p.dryRun, p.host.accelerator, checkPrerequisites)
 	p.capacity = capacity.New(n.base, n.hardware, n.config.RAMDir, p.host.totalMemory, p.host.budget)
-	n.devices = devices.New(n.base, n.db, hostdev.Host{}, p.capacity)
+	n.devices = devices.New(n.base, n.db, p.platform.HostDevices, p.capacity)
 	p.storage = storage.New(n.base, p.pools, n.core, n.hardware, p.capacity, n.config.Fence != nil)
 	n.diverged = storage.NewDiverged(n.base, retention)
 	p.stores = snapshots.NewStores(n.base, n.db, p.store)
@@ -277,16 +290,21 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 	router := peerapi.NewRouter(n.config.Name, n.base.Guests, n.base.Peers)
 	b.Router, b.Peers = router, router
 	b.GuestName = router.GuestName
+	routes := sync.OnceValue(b.Handler)
 	n.handlers[peerapi.ConnPurpose] = func(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
-		peerapi.ServeAPI(ctx, conn, n.trail.AuditForwardedCalls(hello.Node, b.Handler()), n.log)
+		peerapi.ServeAPI(ctx, conn, n.trail.AuditForwardedCalls(hello.Node, routes()), n.log)
 	}
-	n.advertisers = append(n.advertisers, n.listener, n.hardware, p.capacity, p.storage, p.uplinks, p.self)
-	n.run(n.hardware.WatchMachineTypes)
-	n.run(p.host.Capabilities.RefreshPeriodically, n.diverged.RunPruning, verifier.Run, n.trail.Run, console.Run,
+	n.advertisers = append(n.advertisers, n.listener, n.hardware, p.capacity, p.storage, p.self)
+	if n.env.HasHardware() {
+		n.advertisers = append(n.advertisers, p.uplinks)
+	}
+	n.run(n.trail.Run)
+	n.runService(n.hardware.WatchMachineTypes)
+	n.runService(p.host.Capabilities.RefreshPeriodically, n.diverged.RunPruning, verifier.Run, console.Run,
 		func(ctx context.Context) { p.host.accelerator.Watch(ctx, n.base.Journal) })
 	if manager, ok := n.config.Host.(*systemd.Manager); ok {
 		paths := func() []string { return p.storage.UsedPaths(n.config.StateDir, n.config.RuntimeDir, n.config.RAMDir) }
-		n.run(func(ctx context.Context) { manager.HoldStorage(ctx, paths) })
+		n.runService(func(ctx context.Context) { manager.HoldStorage(ctx, paths) })
 	}
 	return nil
 }
@@ -303,10 +321,10 @@ func (n *Node) newWebConsole() *web.Server {
 
 // wireMembership builds the services that know whether the cluster has an etcd.
 func (n *Node) wireMembership(_ context.Context, p *parts) error {
-	votes := &vote.Service{DB: n.db, ID: vote.ID(n.config.Name), StartCount: n.base.Self.Record().Boot, Log: n.log}
+	votes := &vote.Service{DB: n.db, ID: vote.ID(n.config.Name), StartCount: n.base.Self.Record().Boot, Boot: n.base.Boot, Log: n.log}
 	n.leaseAlarms = membership.NewLeaseAlarms(n.base, n.core)
 	n.adopter = membership.NewAdopter(n.base, n.core, votes, n.leaseAlarms)
-	etcd := membership.NewRegistry(n.base, p.program, n.adopter)
+	etcd := membership.NewRegistry(n.base, n.env.Etcd(p.program), n.adopter)
 	thirdVotes, clientOf := membership.NewThirdVotes(n.base, n.core), peerapi.Clients(n.base.Peers)
 	p.reporter = membership.NewReporter(n.base, n.core, p.pools, etcd, votes, thirdVotes, p.capacity, n.config.Labels, p.self.DescribeMember)
 	n.tiebreaker = membership.NewTiebreaker(n.base, n.core, clientOf, etcd, n.config.Fence, p.watchdog, n.adopter, p.reporter)
@@ -322,11 +340,14 @@ func (n *Node) wireMembership(_ context.Context, p *parts) error {
 	n.handlers[transport.PurposeJoin] = n.membership.ServeJoin
 	maps.Copy(n.handlers, votes.Handlers())
 	n.advertisers = append(n.advertisers, p.reporter)
-	n.run(etcd.Run, thirdVotes.Run, n.leaseAlarms.Run, n.membership.WatchMembers, n.tiebreaker.WatchFenceDevice, p.topology.Run,
+	if n.env.HasHardware() {
+		n.advertisers = append(n.advertisers, advertiserFunc(p.reporter.AdvertiseHardware))
+	}
+	n.runService(etcd.Run, thirdVotes.Run, n.leaseAlarms.Run, n.membership.WatchMembers, n.tiebreaker.WatchFenceDevice, p.topology.Run,
 		p.topology.WatchStoppedGuests)
 	conflicts := &membership.Conflicts{Base: n.base}
 	b.Conflicts, b.Keys = conflicts, n.membership
-	n.run(conflicts.Run, n.tiebreaker.ApplySettings, n.membership.PullSettings, n.membership.MaintainKeys)
+	n.runService(conflicts.Run, n.tiebreaker.ApplySettings, n.membership.PullSettings, n.membership.MaintainKeys)
 	return nil
 }
 
@@ -341,6 +362,7 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	p.creator = guests.NewCreator(n.base, n.db, n.hardware, p.capacity, n.devices, p.storage, p.topology, p.viewer, p.remover)
 	p.editor = guests.NewEditor(n.base, n.hardware, p.capacity, n.devices, p.topology, p.viewer)
 	diskEditor := disks.NewEditor(n.base, p.pools, n.hardware, p.capacity, p.storage, p.editor, p.viewer)
+	p.diskEditor = diskEditor
 	diskMover := disks.NewMover(n.base, p.pools, n.hardware, p.capacity, p.storage, p.topology)
 	p.migrator = migration.NewMigrator(n.base, n.core, n.hardware, p.capacity, p.storage, p.uplinks, p.topology, p.power)
 	p.planner.MigrateHome = p.migrator.MigrateHome
@@ -361,7 +383,7 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	topology.AddRecoverers(p.recoverers)
 	disks.AddRecoverers(p.recoverers, diskEditor)
 	migration.AddRecoverers(p.recoverers, p.migrator, n.drainer)
-	n.run(registrar.Run, diskMover.RunCopyBackToUserFiles, p.migrator.RunUplinkEvacuation,
+	n.runService(registrar.Run, diskMover.RunCopyBackToUserFiles, p.migrator.RunUplinkEvacuation,
 		func(ctx context.Context) { p.power.Autostart(ctx, n.config.BootID) })
 	return nil
 }
@@ -392,7 +414,7 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 	restorer.AddRecoverer(p.recoverers)
 	instant.AddRecoverer(p.recoverers)
 	p.targets.AddRekeyRecoverer(p.recoverers)
-	n.run(p.stores.Run, runner.Run, tester.Run)
+	n.runService(p.stores.Run, runner.Run, tester.Run)
 	return nil
 }
 
@@ -400,7 +422,7 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 func (n *Node) wireOtherSites(ctx context.Context, p *parts) error {
 	sites := dr.New(ctx, n.base, n.db, dr.Deps{
 		Pools: p.pools, Hardware: n.hardware, Capacity: p.capacity, Topology: p.topology, Power: p.power, Snapshots: p.snapshots, Cloner: p.cloner,
-		Diverged: n.diverged, Agent: api.NewClient(n.APISocketPath()), ForeignBackups: p.targets.NewestForeign,
+		Diverged: n.diverged, Agent: n.ownClient(), ForeignBackups: p.targets.NewestForeign,
 		MarkReplicated: p.targets.MarkReplicated,
 	})
 	attacher := attachments.NewAttacher(n.base, p.editor, p.snapshots, p.targets, sites)
@@ -410,8 +432,8 @@ func (n *Node) wireOtherSites(ctx context.Context, p *parts) error {
 	sites.AddRecoverers(p.recoverers)
 	n.advertisers = append(n.advertisers, sites)
 	repairer := backup.NewRepairer(p.targets, backup.NewSpares(p.repos, p.stores, sites))
-	n.run(repairer.Run)
-	n.run(sites.Run, attacher.Run)
+	n.runService(repairer.Run)
+	n.runService(sites.Run, attacher.Run)
 	return nil
 }
 
@@ -420,27 +442,29 @@ func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 	usage := status.NewUsage(n.base, p.self, p.reporter, p.viewer)
 	history := &metrics.LoadHistoryRecorder{Path: filepath.Join(n.config.StateDir, "history.db"), Source: usage, Others: usage, Log: n.log}
 	watcher := monitor.New(n.base, p.platform, p.host.budget, p.pools, p.status)
-	balancer := balance.New(n.base, n.db, api.NewClient(n.APISocketPath()), n.config.Thresholds.BalancerThresholds(), p.capacity, p.topology, p.status)
+	balancer := balance.New(n.base, n.db, n.ownClient(), n.config.Thresholds.BalancerThresholds(), p.capacity, p.topology, p.status)
 
 	b := &n.backend
 	b.Measurer, b.OthersMeasurer, b.Historian, b.Balancer = usage, usage, history, balancer
 	b.Forecaster = p.status
-	selftests := selfcheck.New(n.base, n.db, api.NewClient(n.APISocketPath()))
+	selftests := selfcheck.New(n.base, n.db, n.ownClient())
 	b.Selftester, b.Driller = selftests, guests.Driller{Power: p.power, Core: n.core, Status: p.status}
 	b.Support = status.NewSupport(n.base, n.config, n.devices, p.storage, p.status, p.targets.Places, selftests)
-	n.run(watcher.Run, selftests.Run, balancer.Run, balancer.RunLoadBalancedServices,
-		func(ctx context.Context) { watcher.RecordLoad(ctx, history, n.config.Thresholds) })
+	n.runService(watcher.Run, selftests.Run, balancer.Run, balancer.RunLoadBalancedServices)
+	if n.env.HasHardware() {
+		n.runService(watcher.WatchHardware, func(ctx context.Context) { watcher.RecordLoad(ctx, history, n.config.Thresholds) })
+	}
 	if n.config.Metrics != "" {
-		n.run((&metrics.Server{Addr: n.config.Metrics, Source: usage.WithCachedStats(), Alarm: n.alarm("metrics"), Log: n.log}).Run)
+		n.runService((&metrics.Server{Addr: n.config.Metrics, Source: usage.WithCachedStats(), Alarm: n.alarm("metrics"), Log: n.log}).Run)
 	}
 	return nil
 }
 
 func (n *Node) wireUpgrades(_ context.Context, p *parts) error {
-	upgrader := upgrades.New(n.base, n.db, api.NewClient(n.APISocketPath()), p.storage.UsedPaths, n.config.RuntimeDir, n.config.Version, n.config.BootID)
+	upgrader := upgrades.New(n.base, n.db, n.ownClient(), p.storage.UsedPaths, n.config.RuntimeDir, n.config.Version, n.config.BootID)
 	n.backend.Upgrader = upgrader
 	upgrader.AddRecoverer(p.recoverers)
-	n.run(upgrader.Run)
+	n.runService(upgrader.Run)
 	return nil
 }
 
@@ -451,5 +475,15 @@ func (n *Node) removeTemporaryFiles(p *parts) {
 	})
 	if err := errors.Join(err, snapshots.RemoveStaleTempDirs(n.config.StateDir), p.images.DownloadCache.RemoveInterruptedUploads()); err != nil {
 		n.log.Warn("cannot remove temporary files left by an earlier agent", "error", err)
+	}
+}
+
+func (n *Node) collectComponents(p *parts) components.Services {
+	return components.Services{
+		Base: n.base, DB: n.db, Core: n.core, Planner: p.planner,
+		Hardware: n.hardware, Capacity: p.capacity, Devices: n.devices, Storage: p.storage,
+		Membership: n.membership, Reporter: p.reporter, Tiebreaker: n.tiebreaker, Topology: p.topology,
+		Viewer: p.viewer, Status: p.status,
+		Creator: p.creator, Editor: p.editor, Power: p.power, Remover: p.remover, Disks: p.diskEditor,
 	}
 }

@@ -162,13 +162,18 @@ func (db *DB) update(fn func(*Tx) error, alwaysCommit bool) (err error) {
 	})
 }
 
-// BeforeCommit is nil in vmctl. The crash sweep's agents set it before they start.
-var BeforeCommit func()
+// InterceptCommit is nil in vmctl. Tests of crashes set it before they open a store. It gets the store's path, and
+// either returns the result of commit, or an error without calling it.
+var InterceptCommit func(path string, commit func() error) error
 
-func (db *DB) commit(tx *bolt.Tx) (err error) {
-	if BeforeCommit != nil {
-		BeforeCommit()
+func (db *DB) commit(tx *bolt.Tx) error {
+	if InterceptCommit != nil {
+		return InterceptCommit(db.path, func() error { return db.writeOut(tx) })
 	}
+	return db.writeOut(tx)
+}
+
+func (db *DB) writeOut(tx *bolt.Tx) (err error) {
 	defer db.recoverDamage(&err, anyPanic)()
 	id := tx.ID()
 	if err := tx.Commit(); err != nil {

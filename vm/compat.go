@@ -49,6 +49,8 @@ type CrossHostCompatState struct {
 type QEMUCompatCheckEnv struct {
 	Host               Host
 	RuntimeDir, RAMDir string
+	// StartTrial, unless it is nil, replaces the temporary QEMU; see Platform.
+	StartTrial func(argv []string) (Monitor, error)
 }
 
 // SaveCrossHostCompatState starts a temporary paused QEMU with the given hardware, a result of
@@ -226,7 +228,7 @@ const compatDiskSize = 1 << 20
 // compatMachine is a temporary QEMU that never executes guest code.
 type compatMachine struct {
 	layout     Layout
-	monitor    *qmp.Client
+	monitor    Monitor
 	stderrPath string // the file that receives QEMU's standard error
 }
 
@@ -248,6 +250,14 @@ func withCompatMachine(
 	defer runtime.UnlockOSThread()
 	env.Host.VGAROM, o.NoKernel = "", true // neither is needed, because this QEMU never boots
 	line := Cmdline(hardware, m.layout, env.Host, o)
+	if env.StartTrial != nil {
+		m.monitor, err = env.StartTrial(line)
+		if err != nil {
+			return err
+		}
+		defer m.monitor.Close()
+		return use(ctx, m)
+	}
 	qemu := exec.CommandContext(ctx, line[0], line[1:]...)
 	qemu.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	stderr, err := os.Create(m.stderrPath)

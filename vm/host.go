@@ -8,8 +8,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"strings"
-	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -146,22 +144,4 @@ func (h Host) capabilities() specs.QEMUCapabilities {
 // offersSATATrim reports whether a guest gets TRIM on its SATA disks here also while it is protected.
 func (h Host) offersSATATrim(s specs.Spec) bool {
 	return s.HasSATATrim() && h.capabilities().SafeSATATrim
-}
-
-var knownBootID atomic.Pointer[string]
-
-// HostBootID returns the kernel's unique ID for this boot of the host, or "" if it is unavailable.
-func HostBootID() string {
-	if id := knownBootID.Load(); id != nil {
-		return *id
-	}
-
-	data, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	if err != nil {
-		return ""
-	}
-
-	id := strings.TrimSpace(string(data))
-	knownBootID.Store(&id)
-	return id
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
+	"vmctl/vm/boottime"
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/host"
@@ -92,7 +93,14 @@ type Platform struct {
 	// LocateDevice returns where this host has the named device, or why the guest cannot use it.
 	LocateDevice func(guestUUID, name string) (hostdev.Location, error)
 	HostDevices  hostdev.Host
-	Log          *slog.Logger
+	// Boot has the clock of the leases' deadlines.
+	Boot boottime.Boot
+	// GuardFinder and ImageReader, unless they are nil, replace this host's programs. Use them through Guards and Images.
+	GuardFinder GuardFinder
+	ImageReader ImageReader
+	// StartTrial, unless it is nil, replaces the temporary QEMUs that test a guest's hardware. Closing the monitor ends one.
+	StartTrial func(argv []string) (Monitor, error)
+	Log        *slog.Logger
 }
 
 // NewPlatform returns the Platform of this host. launcher starts each guard by running the vmctl

@@ -275,7 +275,7 @@ func (c *Conn) CloseWhenDone(ctx context.Context) {
 
 // PeerCertificates returns the chain that the other end has presented, if the connection uses TLS.
 func (c *Conn) PeerCertificates() []*x509.Certificate {
-	if secure, ok := c.raw.(*tls.Conn); ok {
+	if secure, ok := c.raw.(interface{ ConnectionState() tls.ConnectionState }); ok {
 		return secure.ConnectionState().PeerCertificates
 	}
 	return nil

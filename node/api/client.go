@@ -33,11 +33,16 @@ type Client struct {
 
 // NewClient returns a client for the agent that listens on the given unix socket.
 func NewClient(socketPath string) *Client {
-	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
+	return NewClientWithDialer(socketPath, func(ctx context.Context, path string) (net.Conn, error) {
 		var d net.Dialer
-		return d.DialContext(ctx, "unix", socketPath)
-	}
-	return newClient(socketPath, &http.Transport{DialContext: dial})
+		return d.DialContext(ctx, "unix", path)
+	})
+}
+
+// NewClientWithDialer is like NewClient, but opens its connections to the socket with dial.
+func NewClientWithDialer(socketPath string, dial func(ctx context.Context, socketPath string) (net.Conn, error)) *Client {
+	connect := func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx, socketPath) }
+	return newClient(socketPath, &http.Transport{DialContext: connect})
 }
 
 // NewRemoteClient returns a client that reaches the named node's agent through transport.

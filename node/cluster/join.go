@@ -262,7 +262,7 @@ func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText st
 	request := transport.JoinRequest{
 		Node: m.self, Addr: addr, Paths: m.ownPaths(), Seats: true, TakesNames: true, PinsKeys: true, GuestNames: nameHashes(guestNames),
 	}
-	id, extraBytes, err := transport.JoinCluster(ctx, memberAddr, token, request)
+	id, extraBytes, err := transport.JoinCluster(ctx, m.network, memberAddr, token, request)
 	if err != nil {
 		return Admission{}, ConnectErrorWithHint(err,
 			"Check that the agent there runs, that it listens on that address (`vmctl cluster status`), and that the port is open.",

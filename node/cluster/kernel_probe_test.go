@@ -85,7 +85,7 @@ func TestKernelSilence(t *testing.T) {
 
 // TestKernelAnswersWithoutAgent probes a listener that never accepts, far beyond its backlog, and then its closed port.
 func TestKernelAnswersWithoutAgent(t *testing.T) {
-	listener, err := transport.Listen("127.0.0.1:0")
+	listener, err := transport.TCP{}.Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}

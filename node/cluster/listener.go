@@ -86,7 +86,7 @@ func (s Sockets) Close() {
 func (l *Listener) Bind(hasGuests bool) (Sockets, error) {
 	sockets := Sockets{}
 	for _, addr := range l.listen.Addrs() {
-		socket, err := transport.Listen(addr)
+		socket, err := l.members.network.Listen(addr)
 		if err == nil {
 			sockets[addr] = socket
 		} else if l.members.Identity() == nil && !hasGuests {
@@ -135,7 +135,7 @@ func (l *Listener) Enter(listen string, enter func() error) error {
 		return model.Errorf(model.Usage, "--listen: %v", err)
 	}
 	l.serveChosen("", nil) // the node may still listen for a cluster that it has left
-	socket, err := transport.Listen(listen)
+	socket, err := l.members.network.Listen(listen)
 	if err != nil {
 		return listenError(err)
 	}
@@ -176,6 +176,7 @@ const listenRetryInterval = time.Second
 func (l *Listener) serve(ctx context.Context, addrs []string, sockets Sockets) {
 	server := &transport.Server{Self: l.members.self, Authorizer: l.members.authorizer(), Gate: l.members.gate, Handlers: l.handlers, Log: l.log}
 	server.Links = &l.members.linkShares
+	server.Network = l.members.network
 	var mu sync.Mutex
 	problems := make([]string, len(addrs))
 	report := func(i int, problem string) {
@@ -196,7 +197,7 @@ func (l *Listener) serve(ctx context.Context, addrs []string, sockets Sockets) {
 			for listener := sockets[addr]; ctx.Err() == nil; listener = nil {
 				var err error
 				if listener == nil {
-					listener, err = transport.Listen(addr)
+					listener, err = l.members.network.Listen(addr)
 				}
 				if err == nil {
 					report(i, loopbackWarning(addr, listener.Addr()))

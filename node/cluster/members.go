@@ -36,9 +36,10 @@ func IsValidNodeOrClusterName(name string) bool { return namePattern.MatchString
 type Members struct {
 	linkShares throttle.Links // orders the traffic of all connections
 
-	db   *store.DB
-	self string
-	addr string // preferred address that this node advertises to the others
+	db      *store.DB
+	network transport.Network
+	self    string
+	addr    string // preferred address that this node advertises to the others
 	// paths are all advertised addresses.
 	paths        []transport.Path
 	observed     pathTable
@@ -59,13 +60,19 @@ type Members struct {
 
 // NewMembers returns the cluster membership of this node, given its name and the paths that it
 // advertises. Call Load to read the stored state.
-func NewMembers(db *store.DB, selfName string, advertised ...transport.Path) *Members {
-	m := &Members{db: db, self: selfName, paths: advertised, gate: lineage.New(db), dialFailed: map[string]bool{}, changed: make(chan struct{})}
+func NewMembers(db *store.DB, network transport.Network, selfName string, advertised ...transport.Path) *Members {
+	m := &Members{
+		db: db, network: network, self: selfName, paths: advertised, gate: lineage.New(db),
+		dialFailed: map[string]bool{}, changed: make(chan struct{}),
+	}
 	if len(advertised) > 0 {
 		m.addr = advertised[0].Addr
 	}
 	return m
 }
+
+// Network returns what carries this node's connections.
+func (m *Members) Network() transport.Network { return m.network }
 
 // setOwnAddr sets the advertised address of a node that has none in its configuration.
 func (m *Members) setOwnAddr(addr string) {

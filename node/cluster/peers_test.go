@@ -6,16 +6,17 @@ import (
 	"vmctl/node/lease"
 	"vmctl/node/records"
 	"vmctl/node/transport"
+	"vmctl/vm/boottime"
 )
 
 // newPeers returns the view that a node has with the given membership. seats holds the partner of each guest.
 func newPeers(t *testing.T, members *Members, seats map[string]string) *Peers {
 	syncer, presence := newSyncer(t, members, mergedGuests{}), NewPresence(members.self)
-	return NewPeers(syncer, presence, lease.NewDriver(members.db, syncer.log, presence.LastSeen), func(uuid string) string { return seats[uuid] })
+	return NewPeers(syncer, presence, lease.NewDriver(members.db, boottime.Boot{}, syncer.log, presence.LastSeen), func(uuid string) string { return seats[uuid] })
 }
 
 func TestPartnerOf(t *testing.T) {
-	members := NewMembers(openDB(t), "a")
+	members := NewMembers(openDB(t), transport.TCP{}, "a")
 	peers := newPeers(t, members, map[string]string{"web": "c"})
 	want := func(when, web, unknown string) {
 		t.Helper()

@@ -126,6 +126,7 @@ func (m *Members) connect(
 func (m *Members) dialWithCurrentKey(
 	ctx context.Context, id *transport.TLSIdentity, to transport.DialTarget, purpose, guest string, opts wire.Options,
 ) (*wire.Conn, error) {
+	to.Network = m.network
 	for {
 		conn, err := id.Dial(ctx, to, purpose, guest, opts)
 		current := m.Identity()

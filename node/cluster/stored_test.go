@@ -22,7 +22,7 @@ func TestStoredPinsOfTheRelease(t *testing.T) {
 		releasetest.WholeTable(t, db, "cluster", MembershipTable)
 		releasetest.WholeTable(t, db, "node", nodeTable)
 
-		members := NewMembers(db, host)
+		members := NewMembers(db, transport.TCP{}, host)
 		err := members.Load()
 		if err != nil {
 			t.Fatal(err)

@@ -55,6 +55,14 @@ type WatchdogConfig struct {
 	Log             *slog.Logger
 }
 
+// HostWatchdog is what an agent needs of a Watchdog.
+type HostWatchdog interface {
+	Run(context.Context)
+	WatchGuard(guard.LaunchConfig) (unwatch func())
+	DevicePath(context.Context) string
+	MinSafeLeaseDuration() time.Duration
+}
+
 // NewWatchdog returns a Watchdog with no guards registered.
 func NewWatchdog(config WatchdogConfig) *Watchdog {
 	return &Watchdog{config: config, guards: map[string]string{}, kick: make(chan struct{}, 1)}

@@ -103,7 +103,7 @@ func (ad *adopter) adopt(ctx context.Context) (*state.Machine, error) {
 //     loaded memory. The process must never run: it is killed and the failover starts over.
 //   - The disks have been rolled back, so the process is adopted. If savedState is "running" and
 //     the guest is still paused, the guest is continued.
-func (ad *adopter) adoptInterruptedResume(ctx context.Context, client *guard.Client, status guard.Status, savedState string) (*state.Machine, error) {
+func (ad *adopter) adoptInterruptedResume(ctx context.Context, client vm.Guard, status guard.Status, savedState string) (*state.Machine, error) {
 	halfway, err := ad.secondary.IsFailoverIncomplete(ctx)
 	if err != nil {
 		_ = client.Close()
@@ -139,7 +139,7 @@ func restoreRunState(ctx context.Context, m *state.Machine, savedState string) e
 // adoptRunning takes over a running QEMU process from a previous agent. It accepts QEMU's disk
 // mirror connections before it sends any QMP command, because QEMU may hang until they are
 // accepted. If the guard has frozen the guest, adoptRunning first waits for a new lease.
-func (ad *adopter) adoptRunning(ctx context.Context, client *guard.Client, status guard.Status) (*state.Machine, error) {
+func (ad *adopter) adoptRunning(ctx context.Context, client vm.Guard, status guard.Status) (*state.Machine, error) {
 	g := ad.guest
 	if status.Frozen {
 		if err := ad.thaw(ctx, client, &status); err != nil {
@@ -202,7 +202,7 @@ func (ad *adopter) abortInterruptedSwitchover(ctx context.Context, m *state.Mach
 
 // thaw waits for a lease in the guard's epoch and passes it to the guard, which then unfreezes the guest. It updates the
 // guard's status, whose old deadline would get the guest killed. It returns errYielded if the epoch or the owner changes first.
-func (ad *adopter) thaw(ctx context.Context, client *guard.Client, status *guard.Status) error {
+func (ad *adopter) thaw(ctx context.Context, client vm.Guard, status *guard.Status) error {
 	for epoch := status.Epoch; ; {
 		st, changed := ad.guest.Watch()
 		if st.HasLease() {
@@ -227,11 +227,11 @@ func (ad *adopter) thaw(ctx context.Context, client *guard.Client, status *guard
 // attachGuard connects to the guard process that a previous agent left. A guard that does not
 // answer would not freeze its guest when the lease expires, so attachGuard kills such a guard and
 // its QEMU, and returns guard.ErrGone.
-func (ad *adopter) attachGuard(ctx context.Context) (*guard.Client, error) {
+func (ad *adopter) attachGuard(ctx context.Context) (vm.Guard, error) {
 	g := ad.guest
 	timeoutCtx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
-	client, err := guard.Attach(timeoutCtx, g.Layout.GuardConfigPath())
+	client, err := ad.platform.Guards().Attach(timeoutCtx, g.Layout.GuardConfigPath())
 	if err == nil || ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) {
 		return client, err
 	}
@@ -239,14 +239,14 @@ func (ad *adopter) attachGuard(ctx context.Context) (*guard.Client, error) {
 	ad.journal.Record(events.Alarm, "guard-stuck", g.Name(), text)
 	timeoutCtx, cancel = context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
-	if err := guard.KillUnresponsive(timeoutCtx, g.Layout.GuardConfigPath()); err != nil {
+	if err := ad.platform.Guards().KillUnresponsive(timeoutCtx, g.Layout.GuardConfigPath()); err != nil {
 		return nil, err
 	}
 	return nil, guard.ErrGone
 }
 
 // killUnadoptable kills a process that a previous agent left and that must not keep running.
-func (ad *adopter) killUnadoptable(client *guard.Client, reason error) error {
+func (ad *adopter) killUnadoptable(client vm.Guard, reason error) error {
 	ad.journal.Record(events.Warning, "process-ended", ad.guest.Name(), fmt.Sprintf("killed a process of the guest that an earlier agent left: %v", reason))
 	if err := client.KillQEMUDirectly(); err != nil {
 		return err
@@ -317,7 +317,7 @@ func (a *Manager) KillIfSwitchedOver(leaseRecord ha.GuestRecord) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), guardTimeout)
 	defer cancel()
-	err := guard.KillUnresponsive(ctx, g.Layout.GuardConfigPath())
+	err := a.host.Platform.Guards().KillUnresponsive(ctx, g.Layout.GuardConfigPath())
 	if err != nil && !errors.Is(err, guard.ErrNoGuard) && !errors.Is(err, guard.ErrGone) {
 		g.Log.Warn("cannot kill a guest whose ownership was transferred", "owner", leaseRecord.Owner, "error", err)
 	}

@@ -100,7 +100,7 @@ func NewManager(deps NodeDeps) *Manager {
 		RPOLimit: deps.RPOLimit, PowerOffPeer: deps.PowerOffPeer,
 	})
 	a.host.state = state.NodeDeps{
-		Name: deps.Name, DB: deps.DB, Log: deps.Log, Pools: deps.Pools, Alarms: deps.Alarms, Peers: deps.Peers,
+		Name: deps.Name, Boot: deps.Platform.Boot, DB: deps.DB, Log: deps.Log, Pools: deps.Pools, Alarms: deps.Alarms, Peers: deps.Peers,
 		Layout:          func(id string) vm.Layout { return vm.NewLayout(deps.StateDir, deps.RuntimeDir, deps.RAMDir, id) },
 		OnRecordWritten: func() { deps.Agent.OnRecordWritten() },
 		OnDiskWrite:     func() { deps.Agent.OnDiskWrite() },

@@ -56,7 +56,7 @@ func (a *Manager) buildStorageParts(g *Guest) {
 	}
 	g.sharedStorage = &sharedStorage{
 		guest: g.Guest, lease: g.Lease, primary: g.Primary, disks: g.Secondary.Shared, bounces: bounces,
-		pools: n.Pools, journal: n.Journal, alarms: n.Alarms, diskTimeout: diskTimeout,
+		guards: n.Platform.Guards(), pools: n.Pools, journal: n.Journal, alarms: n.Alarms, diskTimeout: diskTimeout,
 	}
 }
 

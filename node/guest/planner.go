@@ -14,7 +14,6 @@ import (
 	"vmctl/node/hostnet"
 	"vmctl/node/records"
 	"vmctl/node/state"
-	"vmctl/vm/boottime"
 	"vmctl/vm/specs"
 )
 
@@ -127,7 +126,7 @@ func (p *StartPlanner) step(ctx context.Context, event scheduler.Event) {
 		p.running[string(g.ID)] = g.Running
 		p.peers.TriggerSync() // guests on other nodes may depend on this guest
 	}
-	for _, action := range p.scheduler.Step(ha.Time(boottime.NowNS()), event) {
+	for _, action := range p.scheduler.Step(ha.Time(p.guests.host.Platform.Boot.NowNS()), event) {
 		p.execute(ctx, action)
 	}
 }

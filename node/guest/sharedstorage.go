@@ -16,7 +16,6 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/vm"
-	"vmctl/vm/guard"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
@@ -33,6 +32,7 @@ type sharedStorage struct {
 	lease       leaseClient
 	primary     partnerPreparer
 	disks       sharedDiskAccess
+	guards      vm.GuardFinder
 	bounces     *bounceLimiter
 	pools       *pool.Manager
 	journal     *events.Journal
@@ -270,7 +270,7 @@ func (ss *sharedStorage) prepareSharedDisks(ctx context.Context) error {
 		}
 	}
 	return g.UpdateLocalState(func(p *records.LocalState) {
-		p.WriterBoot, p.StoragePause, p.SwitchoverEpoch = vm.HostBootID(), false, 0
+		p.WriterBoot, p.StoragePause, p.SwitchoverEpoch = g.Boot.ID(), false, 0
 	})
 }
 
@@ -293,7 +293,7 @@ func (ss *sharedStorage) killIfOnlyPartnerHasStorage(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
-	if guard.KillUnresponsive(ctx, g.Layout.GuardConfigPath()) == nil {
+	if ss.guards.KillUnresponsive(ctx, g.Layout.GuardConfigPath()) == nil {
 		text := fmt.Sprintf("killed the paused QEMU of %s, because only %s has its shared storage", g.Name(), g.DescribePartner())
 		ss.journal.Record(events.Warning, "process-ended", g.Name(), text)
 		ss.storageLostAt = time.Now().Add(-ss.diskTimeout)

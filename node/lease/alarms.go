@@ -25,7 +25,7 @@ func (d *Driver) NodeAlarms(ctx context.Context, isDissolved func(partner string
 				if (a.Kind == ha.AlarmWitnessLost || a.Kind == ha.AlarmTiebreakerPending) && isDissolved(string(partner), status.Cluster.Witness) {
 					continue
 				}
-				if text := pairAlarmText(a.Kind, partner, status); since != 0 && now()-since > alarmGrace && !slices.Contains(texts[a.Kind], text) {
+				if text := pairAlarmText(a.Kind, partner, status); since != 0 && d.now()-since > alarmGrace && !slices.Contains(texts[a.Kind], text) {
 					texts[a.Kind] = append(texts[a.Kind], text)
 				}
 			}

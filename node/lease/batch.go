@@ -9,7 +9,7 @@ func (d *Driver) stepQueued(in input) {
 	var partner ha.NodeID
 	flush := func() {
 		if batch != nil {
-			d.apply(d.engine.Step(now(), partner, *batch))
+			d.apply(d.engine.Step(d.now(), partner, *batch))
 			batch = nil
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/records"
 	"vmctl/store"
+	"vmctl/vm/boottime"
 )
 
 // failoverWatcher notes which guests are still being taken over.
@@ -37,7 +38,7 @@ func TestFailoversShareATransaction(t *testing.T) {
 	}
 	defer db.Close()
 
-	d := NewDriver(db, slog.New(slog.DiscardHandler), func(string) time.Time { return time.Time{} })
+	d := NewDriver(db, boottime.Boot{}, slog.New(slog.DiscardHandler), func(string) time.Time { return time.Time{} })
 	err = db.Update(func(tx *store.Tx) error {
 		for i := range guests {
 			r := ha.GuestRecord{Guest: ha.GuestID(fmt.Sprint("g", i)), Epoch: 2, Rev: 1, Owner: "b", Taking: true}

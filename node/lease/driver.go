@@ -24,6 +24,7 @@ type Driver struct {
 	CountVote func(*store.Tx) error
 
 	db       *store.DB
+	boot     boottime.Boot
 	log      *slog.Logger
 	lastSeen func(node string) time.Time
 	events   chan input
@@ -84,9 +85,9 @@ type GuestActionHandler interface {
 
 // NewDriver returns a Driver that has no state machine yet. Call Load to create it. lastSeen
 // returns when the last message from a node arrived, or the zero Time if none has.
-func NewDriver(db *store.DB, log *slog.Logger, lastSeen func(node string) time.Time) *Driver {
+func NewDriver(db *store.DB, boot boottime.Boot, log *slog.Logger, lastSeen func(node string) time.Time) *Driver {
 	return &Driver{
-		db: db, log: log, lastSeen: lastSeen,
+		db: db, boot: boot, log: log, lastSeen: lastSeen,
 		events:  make(chan input, 1024),
 		queries: make(chan func(*ha.LeaseCore)),
 		done:    make(chan struct{}),
@@ -229,12 +230,12 @@ func replyError(r ha.Reply) error {
 	return &model.Error{Code: code, Message: r.Text}
 }
 
-func now() ha.Time { return ha.Time(boottime.NowNS()) }
+func (d *Driver) now() ha.Time { return ha.Time(d.boot.NowNS()) }
 
 // step feeds one event to the lease state machine and executes the resulting actions.
 func (d *Driver) step(in input) {
 	if in, ok := d.route(d.withoutDeclined(in)); ok {
-		d.apply(d.engine.Step(now(), in.partner, in.event))
+		d.apply(d.engine.Step(d.now(), in.partner, in.event))
 	}
 }
 
@@ -251,7 +252,7 @@ func (d *Driver) apply(out seat.Output) {
 			default:
 			}
 		}
-		out = seat.Output{Actions: d.engine.PersistFailed(now(), err.Error())}
+		out = seat.Output{Actions: d.engine.PersistFailed(d.now(), err.Error())}
 	}
 	for _, id := range out.Ended {
 		d.endSeat(id, out.Writes)

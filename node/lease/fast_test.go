@@ -13,6 +13,7 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/records"
 	"vmctl/store"
+	"vmctl/vm/boottime"
 )
 
 func TestFastFailoverCrossesTheWire(t *testing.T) {
@@ -115,7 +116,7 @@ func TestRequestToOpenTheGateSurvivesAReload(t *testing.T) {
 	}
 	defer db.Close()
 	var answers []ha.OutputMayOpen
-	d := NewDriver(db, slog.New(slog.DiscardHandler), nil)
+	d := NewDriver(db, boottime.Boot{}, slog.New(slog.DiscardHandler), nil)
 	d.handlers = Handlers{Guests: gateRecorder{answers: &answers}, Send: func(_, _ ha.NodeID, _ ha.Message) {}, OnNotice: func(ha.Action) {}}
 	load := func(count uint64) {
 		if _, err := d.Load("a", count, true); err != nil {
@@ -124,7 +125,7 @@ func TestRequestToOpenTheGateSurvivesAReload(t *testing.T) {
 		d.Replay()
 	}
 	load(1)
-	if err := d.seats.AddPair(now(), "b"); err != nil {
+	if err := d.seats.AddPair(d.now(), "b"); err != nil {
 		t.Fatal(err)
 	}
 	id := seat.ID{UUID: "web", Number: 3}.Guest()

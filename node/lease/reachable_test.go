@@ -10,6 +10,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/records"
 	"vmctl/store"
+	"vmctl/vm/boottime"
 )
 
 // A pair with a short lease notices a silent peer sooner. A cluster does not, because its pings are slow.
@@ -41,7 +42,7 @@ func TestSilenceLimit(t *testing.T) {
 		}
 		synctest.Test(t, func(t *testing.T) {
 			lastSeen := map[string]time.Time{"b": time.Now()}
-			d := NewDriver(db, slog.New(slog.DiscardHandler), func(node string) time.Time { return lastSeen[node] })
+			d := NewDriver(db, boottime.Boot{}, slog.New(slog.DiscardHandler), func(node string) time.Time { return lastSeen[node] })
 			if _, err := d.Load("a", 1, c.grown); err != nil {
 				t.Fatal(err)
 			}

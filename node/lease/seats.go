@@ -42,7 +42,7 @@ func (d *Driver) requestOfSeats(ctx context.Context, submit func(id uint64) erro
 // AddSeat makes this node the owner of a new guest. record.Guest is the ID of its first seat.
 func (d *Driver) AddSeat(ctx context.Context, partner string, record ha.GuestRecord) error {
 	return d.requestOfSeats(ctx, func(id uint64) error {
-		err := d.seats.AddPair(now(), ha.NodeID(partner))
+		err := d.seats.AddPair(d.now(), ha.NodeID(partner))
 		if err == nil {
 			d.step(input{ha.NodeID(partner), ha.AddGuest{ID: id, Record: record}})
 		}
@@ -53,7 +53,7 @@ func (d *Driver) AddSeat(ctx context.Context, partner string, record ha.GuestRec
 // ConfigurePair changes the configuration of the pair with a partner, and creates the pair if necessary.
 func (d *Driver) ConfigurePair(ctx context.Context, partner string, change func(*ha.ClusterConfig)) error {
 	return d.requestOfSeats(ctx, func(id uint64) error {
-		if err := d.seats.AddPair(now(), ha.NodeID(partner)); err != nil {
+		if err := d.seats.AddPair(d.now(), ha.NodeID(partner)); err != nil {
 			return err
 		}
 		before := d.seats.Core(ha.NodeID(partner)).StatusForGuest("").Cluster
@@ -75,10 +75,10 @@ func (d *Driver) Advance(ctx context.Context, goal seat.Goal) (current seat.Seat
 		for range len(d.events) { // the last reports of the stopped replication
 			d.step(<-d.events)
 		}
-		if err := d.seats.AddPair(now(), goal.Partner); err != nil {
+		if err := d.seats.AddPair(d.now(), goal.Partner); err != nil {
 			return err
 		}
-		d.apply(d.seats.Advance(now(), goal))
+		d.apply(d.seats.Advance(d.now(), goal))
 		var live bool
 		if current, live = d.seats.Current(goal.UUID); !live || current.Record.Owner != d.self {
 			return model.Errorf(model.Conflict, "this node does not own the guest any more")
@@ -95,7 +95,7 @@ func (d *Driver) Cede(ctx context.Context, goal seat.Goal) (isCeded bool, err er
 		for range len(d.events) { // the last reports about the old replica
 			d.step(<-d.events)
 		}
-		d.apply(d.seats.Cede(now(), goal))
+		d.apply(d.seats.Cede(d.now(), goal))
 		current, _ := d.seats.Current(goal.UUID)
 		isCeded = current.Record.NextStandby == goal.Partner
 		return nil
@@ -107,7 +107,7 @@ func (d *Driver) Cede(ctx context.Context, goal seat.Goal) (isCeded bool, err er
 // guest to the GuestActionHandler again.
 func (d *Driver) Observe(ctx context.Context, id seat.ID) error {
 	return d.withSeats(ctx, func() error {
-		d.apply(d.seats.Supersede(now(), id))
+		d.apply(d.seats.Supersede(d.now(), id))
 		if current, live := d.seats.Current(id.UUID); live {
 			d.handlers.Guests.SetOwner(current.Record)
 		} else if current.Record.Owner != d.self { // otherwise this node is removing the guest
@@ -125,7 +125,7 @@ func (d *Driver) NewestSeat(ctx context.Context, uuid string) (number uint64, er
 
 // Retire records that a seat has ended; see seat.Node.Retire.
 func (d *Driver) Retire(ctx context.Context, id seat.ID) error {
-	return d.withSeats(ctx, func() error { d.apply(d.seats.Retire(now(), id)); return nil })
+	return d.withSeats(ctx, func() error { d.apply(d.seats.Retire(d.now(), id)); return nil })
 }
 
 // Retired reports for each seat whether this node will never use it again.
@@ -146,7 +146,7 @@ func (d *Driver) Promote(ctx context.Context, request ha.Promote, survey seat.Su
 			request.Guest = current.ID.Guest()
 		}
 		request.ID = id
-		d.apply(d.seats.Promote(now(), request, survey))
+		d.apply(d.seats.Promote(d.now(), request, survey))
 		return nil
 	})
 }
@@ -183,7 +183,7 @@ func (d *Driver) activity(partner ha.NodeID) *pairActivity {
 	if core := d.seats.Core(partner); core == nil || core.GuestCount() == 0 {
 		a.activeSince = 0
 	} else if a.activeSince == 0 {
-		a.activeSince = now()
+		a.activeSince = d.now()
 	}
 	return a
 }
@@ -194,7 +194,7 @@ func (d *Driver) receive(partner ha.NodeID, m ha.Message) bool {
 		return true
 	}
 	d.activity(partner).isAsked = true
-	return d.seats.AddPair(now(), partner) == nil
+	return d.seats.AddPair(d.now(), partner) == nil
 }
 
 // suppresses reports whether to drop a heartbeat of a pair without records. The partner still gets
@@ -207,9 +207,9 @@ func (d *Driver) suppresses(partner ha.NodeID, send ha.Send) bool {
 	if a.activeSince != 0 {
 		return false
 	}
-	if send.To != partner || !a.isAsked || now()-a.answeredAt < ha.Time(time.Second) {
+	if send.To != partner || !a.isAsked || d.now()-a.answeredAt < ha.Time(time.Second) {
 		return true
 	}
-	a.isAsked, a.answeredAt = false, now()
+	a.isAsked, a.answeredAt = false, d.now()
 	return false
 }

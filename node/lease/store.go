@@ -16,9 +16,9 @@ import (
 // state machine's goroutine, and must be followed by Replay.
 func (d *Driver) Load(selfName string, agentStartCount uint64, grown bool) (current []ha.GuestRecord, err error) {
 	self, timing := ha.NodeID(selfName), ha.DefaultLeaseTiming()
-	single := ha.LeaseCoreSetup{Self: self, AgentStartCount: agentStartCount, Timing: timing, Start: now()}
+	single := ha.LeaseCoreSetup{Self: self, AgentStartCount: agentStartCount, Timing: timing, Start: d.now()}
 	setup := seat.Setup{
-		Self: self, AgentStartCount: agentStartCount, Timing: timing, Start: now(),
+		Self: self, AgentStartCount: agentStartCount, Timing: timing, Start: d.now(),
 		Pairs: map[ha.NodeID]seat.StoredPair{}, Floors: map[string]uint64{},
 	}
 	err = d.db.View(func(tx *store.Tx) error {

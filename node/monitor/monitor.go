@@ -25,13 +25,20 @@ func New(base service.Base, platform vm.Platform, budget *host.CheckpointRAMBudg
 	return &Monitor{Base: base, platform: platform, budget: budget, pools: pools, status: status}
 }
 
-// Run watches the host until ctx is done.
+// Run watches the guests' protection, and the pools and networks, until ctx is done.
 func (m *Monitor) Run(ctx context.Context) {
+	runAll(ctx, m.status.WatchProtection, m.watchPools, m.trimGuestLogs, m.watchBridges, m.watchPaths)
+}
+
+// WatchHardware watches the host's memory, free space and drives until ctx is done.
+func (m *Monitor) WatchHardware(ctx context.Context) {
+	runAll(ctx, m.watchMemory, m.watchSpace, m.watchArrays, m.watchDrives)
+}
+
+func runAll(ctx context.Context, watches ...func(context.Context)) {
 	var watchers sync.WaitGroup
 	defer watchers.Wait()
-	for _, watch := range []func(context.Context){
-		m.status.WatchProtection, m.watchMemory, m.watchSpace, m.watchPools, m.trimGuestLogs, m.watchBridges, m.watchPaths, m.watchArrays, m.watchDrives,
-	} {
+	for _, watch := range watches {
 		watchers.Go(func() { watch(ctx) })
 	}
 }

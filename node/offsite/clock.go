@@ -3,7 +3,6 @@ package offsite
 import (
 	"time"
 
-	"vmctl/vm"
 	"vmctl/vm/boottime"
 )
 
@@ -16,7 +15,7 @@ type Clock struct {
 
 // ReadClock reads this host's clocks.
 func ReadClock() Clock {
-	return Clock{Wall: time.Now().Round(0), Boot: vm.HostBootID(), Uptime: time.Duration(boottime.NowNS())}
+	return Clock{Wall: time.Now().Round(0), Boot: (boottime.Boot{}).ID(), Uptime: time.Duration(boottime.NowNS())}
 }
 
 // steadyStamp dates an arrival on a time scale that never runs faster than real time, whatever is done to the wall clock.

@@ -201,7 +201,7 @@ func (r *Registry) setMember(ctx context.Context, node string, member *records.E
 // handOverLeadership needs a client of its own, because only the leader accepts the request.
 func (r *Registry) handOverLeadership(ctx context.Context, roster *records.Roster, actual map[string]*etcdserverpb.Member) error {
 	config, _ := r.memberConfig(roster)
-	client, err := newClient([]string{config.ClientURL}, transport.ServiceClientConfig(ServerName, r.Cluster.Identity))
+	client, err := r.Etcd.Connect([]string{config.ClientURL}, transport.ServiceClientConfig(ServerName, r.Cluster.Identity))
 	if err != nil {
 		return err
 	}

@@ -2,13 +2,10 @@ package registry
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -54,12 +51,10 @@ type MemberConfig struct {
 	PinsFile                  string
 }
 
-// process is a running etcd member. It exits when its standard input is closed, and so with the agent.
+// process is a running etcd member.
 type process struct {
+	Member
 	dataDir string
-	cmd     *exec.Cmd
-	stdin   io.Closer
-	exited  chan struct{}
 	started time.Time
 
 	identity  *transport.TLSIdentity // at its start
@@ -68,25 +63,8 @@ type process struct {
 }
 
 func (p *process) hasExited() bool {
-	select {
-	case <-p.exited:
-		return true
-	default:
-		return false
-	}
-}
-
-// stopTimeout is how long a member may take to hand over its leadership and exit.
-const stopTimeout = 300 * time.Millisecond
-
-func (p *process) stop() {
-	p.stdin.Close()
-	select {
-	case <-p.exited:
-	case <-time.After(stopTimeout):
-		_ = p.cmd.Process.Kill()
-		<-p.exited
-	}
+	_, hasExited := p.Exit()
+	return hasExited
 }
 
 // memberConfig returns the configuration of this node's member, and whether the roster has one.
@@ -141,32 +119,16 @@ func (r *Registry) startMember(config MemberConfig) error {
 	if err != nil {
 		return err
 	}
-	log, err := os.OpenFile(r.logPath(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
-	if err != nil {
-		return err
+	member, err := r.Etcd.StartMember(config, r.logPath())
+	if member != nil {
+		r.member = &process{Member: member, dataDir: config.DataDir, started: time.Now(), identity: id, pins: id.Pins}
 	}
-	defer log.Close()
-	cmd := exec.Command(r.Command[0], r.Command[1:]...)
-	cmd.Stdout, cmd.Stderr = log, log
-	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool {
-		return strings.Contains(strings.ToUpper(v), "_PROXY=") || strings.HasPrefix(v, "NOTIFY_SOCKET=")
-	})
-	stdin, err := cmd.StdinPipe()
-	if err == nil {
-		err = cmd.Start()
-	}
-	if err != nil {
-		return err
-	}
-	p := &process{dataDir: config.DataDir, cmd: cmd, stdin: stdin, exited: make(chan struct{}), started: time.Now(), identity: id, pins: id.Pins}
-	go func() { _ = cmd.Wait(); close(p.exited) }()
-	r.member = p
-	return json.NewEncoder(stdin).Encode(config)
+	return err
 }
 
 func (r *Registry) stopMember() {
 	if r.member != nil {
-		r.member.stop()
+		r.member.Stop()
 		r.member = nil
 	}
 }
@@ -214,7 +176,8 @@ func (r *Registry) superviseMember() {
 		if !p.hasExited() || time.Since(p.started) < restartDelay {
 			return
 		}
-		r.Log.Warn("the etcd member has exited; restarting it", "status", p.cmd.ProcessState.String(), "log", r.logPath())
+		status, _ := p.Exit()
+		r.Log.Warn("the etcd member has exited; restarting it", "status", status, "log", r.logPath())
 		failure := memberFailure{since: time.Now(), last: time.Now()}
 		if earlier := r.memberFailure.Load(); earlier != nil && time.Since(earlier.last) < failureMemory {
 			failure.since = earlier.since

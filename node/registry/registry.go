@@ -15,9 +15,6 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 
 	"vmctl/node/model"
 	"vmctl/node/records"
@@ -44,8 +41,8 @@ type Membership interface {
 // Registry is a node's access to etcd. It is safe for concurrent use.
 type Registry struct {
 	Node    string
-	Dir     string   // holds the data and the certificates of the local etcd member
-	Command []string // runs an etcd member, given a MemberConfig on standard input
+	Dir     string // holds the data and the certificates of the local etcd member
+	Etcd    Etcd
 	Cluster Membership
 	// Adopt offers the node a newer roster.
 	Adopt func(context.Context, *records.Roster) error
@@ -59,7 +56,7 @@ type Registry struct {
 	memberFailure atomic.Pointer[memberFailure]
 
 	mu         sync.Mutex
-	client     *clientv3.Client
+	client     Client
 	clientFor  string       // the key prefix for which client was opened
 	clientPins keyring.Pins // at that time
 	lastOK     time.Time    // when etcd last had a quorum
@@ -68,7 +65,7 @@ type Registry struct {
 
 // session is a connection to the etcd of one generation.
 type session struct {
-	*clientv3.Client
+	Client
 	prefix   string
 	identity *transport.TLSIdentity
 }
@@ -92,7 +89,7 @@ func (r *Registry) open(roster *records.Roster) (session, error) {
 		if err != nil {
 			return session{}, err
 		}
-		client, err := newClient(endpoints, config)
+		client, err := r.Etcd.Connect(endpoints, config)
 		if err != nil {
 			return session{}, err
 		}
@@ -103,15 +100,6 @@ func (r *Registry) open(roster *records.Roster) (session, error) {
 		r.client.SetEndpoints(endpoints...)
 	}
 	return session{r.client, prefix, id}, nil
-}
-
-func newClient(endpoints []string, config *tls.Config) (*clientv3.Client, error) {
-	// The client must find a restarted member within a second, instead of gRPC's two minutes.
-	retry := backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second}
-	return clientv3.New(clientv3.Config{
-		Endpoints: endpoints, TLS: config, Logger: zap.NewNop(), DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: requestTimeout,
-		DialOptions: []grpc.DialOption{grpc.WithNoProxy(), grpc.WithConnectParams(grpc.ConnectParams{Backoff: retry, MinConnectTimeout: requestTimeout})},
-	})
 }
 
 // endpoints omits unreachable hosts, because gRPC takes many seconds to give up on a host without power.

@@ -214,7 +214,7 @@ func (s *Secondary) openAddedDisk(ctx context.Context, from ha.NodeID, request r
 		return nil, err
 	}
 	return checkpoint.OpenReplica(ctx, checkpoint.ReplicaConfig{
-		UUID: s.guest.ID, Epoch: request.Epoch, Dir: dir, RAMDir: dir, BootID: vm.HostBootID(), Log: s.guest.Log,
+		UUID: s.guest.ID, Epoch: request.Epoch, Dir: dir, RAMDir: dir, BootID: s.guest.Boot.ID(), Log: s.guest.Log,
 		Disks: []checkpoint.DiskImage{{Name: d.Name, Path: s.replicaDisk(d.Name), Size: d.Size, UndoBase: filepath.Join(dir, "disk")}},
 	})
 }

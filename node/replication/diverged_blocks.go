@@ -15,7 +15,6 @@ import (
 	"vmctl/node/replication/undo"
 	"vmctl/node/state"
 	"vmctl/store/durable"
-	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
@@ -175,7 +174,7 @@ func (s *DivergedStore) retention(local records.LocalState) *checkpoint.Diverged
 		},
 		Limit: func(size int64) int64 { return s.retentionLimit(r, size) },
 		OnFirstResyncDone: func(bytes int64) error {
-			r.Resynced, r.Diverged, r.BootID = true, bytes, vm.HostBootID()
+			r.Resynced, r.Diverged, r.BootID = true, bytes, s.guest.Boot.ID()
 			isCurrent := false
 			err := s.guest.UpdateLocalState(func(p *records.LocalState) {
 				if isCurrent = p.Retained != nil && p.Retained.Epoch == r.Epoch; isCurrent {
@@ -201,7 +200,7 @@ func (s *DivergedStore) retention(local records.LocalState) *checkpoint.Diverged
 // checkRetention stops the logging of diverged blocks if a reboot of this host may have lost the
 // tail of the logs.
 func (s *DivergedStore) checkRetention(local records.LocalState, rep *checkpoint.Replica) error {
-	if local.Retained == nil || !isFromEarlierBoot(*local.Retained) {
+	if local.Retained == nil || !s.isFromEarlierBoot(*local.Retained) {
 		return nil
 	}
 	if content := rep.DiskConsistency(); !content.Consistent || content.Crashed {
@@ -209,12 +208,12 @@ func (s *DivergedStore) checkRetention(local records.LocalState, rep *checkpoint
 		return s.endRetention("this host lost power while the replica was written to")
 	}
 	r := *local.Retained
-	r.BootID = vm.HostBootID()
+	r.BootID = s.guest.Boot.ID()
 	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.Retained = &r })
 }
 
-func isFromEarlierBoot(r records.DivergedBlockLog) bool {
-	return r.Resynced && r.BootID != vm.HostBootID()
+func (s *localGuest) isFromEarlierBoot(r records.DivergedBlockLog) bool {
+	return r.Resynced && r.BootID != s.guest.Boot.ID()
 }
 
 // endRetention records that the logs of diverged blocks no longer track writes to the replica.

@@ -42,7 +42,7 @@ func (s *DivergedStore) Export(
 		files = append(files, path)
 	}
 	retained := s.guest.State().LocalState().Retained
-	return files, exact && slices.Equal(chain, retained.ChainTo(diverged.Epoch)) && !isFromEarlierBoot(*retained), nil
+	return files, exact && slices.Equal(chain, retained.ChainTo(diverged.Epoch)) && !s.isFromEarlierBoot(*retained), nil
 }
 
 // exportSources returns a raw image, or "" if there is none, and the logs that turn it into the old disk, newest first.

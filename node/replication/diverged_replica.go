@@ -44,7 +44,7 @@ func (s *Secondary) retainBeforeAlteration(request records.OpenReplicaRequest) e
 		}
 		s.closeLocked()
 		retained = &records.DivergedBlockLog{Epoch: request.Alteration}
-		if previous := s.guest.State().LocalState().Retained; previous != nil && !isFromEarlierBoot(*previous) {
+		if previous := s.guest.State().LocalState().Retained; previous != nil && !s.isFromEarlierBoot(*previous) {
 			retained.Previous = previous
 		} else {
 			s.Diverged.reportRetentionEnded(previous, "this host has rebooted")

@@ -11,7 +11,6 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
-	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
@@ -134,7 +133,7 @@ func (s *Secondary) grow(ctx context.Context, local records.LocalState, request 
 	err := s.guest.UpdateLocalState(func(p *records.LocalState) {
 		p.DisksBeforeGrowth, p.Disks = p.Disks, request.Disks
 		if !request.Grow {
-			p.BootID = vm.HostBootID()
+			p.BootID = s.guest.Boot.ID()
 		}
 	})
 	if err != nil {

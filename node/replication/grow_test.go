@@ -19,6 +19,7 @@ import (
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
 	"vmctl/vm/qmp/qmptest"
@@ -259,7 +260,7 @@ func TestReplicaGrows(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.wantGrownDisks(t, "grown and joined", 12*kib, 32*kib)
-	if s.local().BootID != vm.HostBootID() || s.local().Prepared != 4 || !s.local().Replica || replica != s.guest.State().Replica() {
+	if s.local().BootID != (boottime.Boot{}).ID() || s.local().Prepared != 4 || !s.local().Replica || replica != s.guest.State().Replica() {
 		t.Errorf("the local state is %+v", s.local())
 	}
 	for what, request := range map[string]records.OpenReplicaRequest{

@@ -3,10 +3,7 @@ package replication
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
 	"slices"
-	"time"
 
 	"vmctl/node/records"
 	"vmctl/node/state"
@@ -100,23 +97,6 @@ func (s *localImages) openOfflineDisk(ctx context.Context, d specs.Disk, socket 
 	if err := s.host.Runner.CheckDiskBackingFilesAllowed(s.guest, d); err != nil {
 		return opened, err
 	}
-	file := s.guest.DiskFile(d)
-	if err := os.Remove(socket); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return opened, err
-	}
-	exited, err := s.host.qemuImg(s.guest).ServeNBD(ctx, file.Path, file.Format, socket, shared)
-	if err != nil {
-		return opened, err
-	}
-	for {
-		client, err := nbd.Dial(ctx, socket, "")
-		if err == nil {
-			return offlineDisk{client, exited}, nil
-		}
-		select {
-		case exitErr := <-exited:
-			return opened, errors.Join(fmt.Errorf("connect to qemu-nbd: %w", err), exitErr)
-		case <-time.After(5 * time.Millisecond):
-		}
-	}
+	opened.Client, opened.exited, err = s.host.Runner.Platform.Images().Open(ctx, s.host.qemuImg(s.guest), s.guest.DiskFile(d), socket, shared)
+	return opened, err
 }

@@ -13,7 +13,6 @@ import (
 	"vmctl/node/replication/mirror"
 	"vmctl/node/run"
 	"vmctl/node/state"
-	"vmctl/vm"
 	"vmctl/vm/guard"
 	"vmctl/vm/memory"
 	"vmctl/vm/specs"
@@ -49,7 +48,7 @@ func (s *protectorConfigurer) protectorConfig(m *state.Machine, level string, di
 	config := checkpoint.ProtectorConfig{
 		UUID: s.guest.ID, Epoch: m.Epoch, SpecHash: records.HardwareHash(spec), SequenceCounterPath: sequenceCounterPath(s.guest),
 		ResyncBitmapFile: mirror.ResyncBitmapFileOptions{
-			Path: run.DiskDirtyBitmapPath(layout), QEMUInstanceID: fmt.Sprintf("%s %d", vm.HostBootID(), pid), ReuseExistingFile: m.StartedByPreviousAgent,
+			Path: run.DiskDirtyBitmapPath(layout), QEMUInstanceID: fmt.Sprintf("%s %d", s.guest.Boot.ID(), pid), ReuseExistingFile: m.StartedByPreviousAgent,
 		},
 		Mirror: m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, Machine: m,
 		DiskFiles: s.images.diskFiles, Discarder: m.ImageDiscarder(), DiskPolicy: diskPolicy{s.guest, s.pacer},

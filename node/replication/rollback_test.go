@@ -6,7 +6,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/replication/mirror"
 	"vmctl/node/replication/replica"
-	"vmctl/vm"
+	"vmctl/vm/boottime"
 	"vmctl/vm/specs"
 )
 
@@ -42,16 +42,16 @@ func TestKeptByBoot(t *testing.T) {
 		content mirror.ReplicaConsistency
 		want    records.KeptWrites
 	}{
-		"in sync":                   {bootID: vm.HostBootID(), content: mirror.ReplicaConsistency{Consistent: true}, want: records.KeptAll},
+		"in sync":                   {bootID: (boottime.Boot{}).ID(), content: mirror.ReplicaConsistency{Consistent: true}, want: records.KeptAll},
 		"flushed before a reboot":   {content: mirror.ReplicaConsistency{Consistent: true}, want: records.KeptAll},
 		"written up to a power cut": {content: mirror.ReplicaConsistency{Unflushed: true}, want: records.KeptUnknown},
-		"in a resync":               {bootID: vm.HostBootID(), content: mirror.ReplicaConsistency{HasPreResyncContent: true}, want: records.KeptUnknown},
+		"in a resync":               {bootID: (boottime.Boot{}).ID(), content: mirror.ReplicaConsistency{HasPreResyncContent: true}, want: records.KeptUnknown},
 		"after a failed resume": {
-			bootID: vm.HostBootID(), earlier: &records.Takeover{Kept: records.KeptToCheckpoint},
+			bootID: (boottime.Boot{}).ID(), earlier: &records.Takeover{Kept: records.KeptToCheckpoint},
 			content: mirror.ReplicaConsistency{Consistent: true}, want: records.KeptToCheckpoint,
 		},
 	} {
-		if got := keptByBoot(records.LocalState{Disks: diskSizes(kib), BootID: c.bootID, Takeover: c.earlier}, c.content); got != c.want {
+		if got := keptByBoot(records.LocalState{Disks: diskSizes(kib), BootID: c.bootID, Takeover: c.earlier}, (boottime.Boot{}).ID(), c.content); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}

@@ -200,7 +200,7 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 		UUID: s.guest.ID, Epoch: local.Prepared, Dir: s.replicaDir(), RAMDir: s.host.RAMDir,
 		MaxRAM:      func() int64 { return int64(s.guest.Spec().MemoryFileSize()) },
 		SpareMemory: func() int64 { return s.host.Guests.SpareBytesForReplicaRAM(s.guest) },
-		BootID:      vm.HostBootID(), Log: s.guest.Log,
+		BootID:      s.guest.Boot.ID(), Log: s.guest.Log,
 		OwnerSilentSince: func() time.Time { return s.host.Peers.UnreachableSince(s.partner()) }, OwnerLastSeen: s.partnerLastSeen,
 		OnEvent: s.warn, Ledger: s.guest.Ledger(), DivergedBlockLog: s.Diverged.retention(local),
 		UnreservedMemory: func() int64 { return s.host.Guests.UnreservedBytes(s.guest) },

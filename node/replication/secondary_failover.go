@@ -300,7 +300,7 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 		s.warnIfUnflushed()
 	}
 	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
-		p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: keptByBoot(local, content)}
+		p.Takeover = &records.Takeover{Epoch: p.Prepared, Kept: keptByBoot(local, s.guest.Boot.ID(), content)}
 		if p.From, p.SwitchedOver, p.Retained = nil, nil, nil; p.Takeover.Kept == records.KeptAll {
 			p.From = &records.SwitchoverPoint{Epoch: p.Prepared}
 		}
@@ -316,8 +316,8 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 }
 
 // keptByBoot returns which of the replica's writes a guest has if it boots from the replica's disks.
-func keptByBoot(local records.LocalState, content mirror.ReplicaConsistency) records.KeptWrites {
-	hasRebooted := len(local.Disks) > 0 && local.BootID != vm.HostBootID()
+func keptByBoot(local records.LocalState, bootID string, content mirror.ReplicaConsistency) records.KeptWrites {
+	hasRebooted := len(local.Disks) > 0 && local.BootID != bootID
 	switch {
 	case content.HasPreResyncContent, !content.Consistent && (content.Unflushed || hasRebooted):
 		return records.KeptUnknown
@@ -332,7 +332,7 @@ func keptByBoot(local records.LocalState, content mirror.ReplicaConsistency) rec
 // warnIfUnflushed logs a warning if this host has rebooted since an inconsistent replica was last written.
 // A power loss may have dropped any of its last writes.
 func (s *Secondary) warnIfUnflushed() {
-	if local := s.guest.State().LocalState(); len(local.Disks) == 0 || local.BootID == "" || local.BootID == vm.HostBootID() {
+	if local := s.guest.State().LocalState(); len(local.Disks) == 0 || local.BootID == "" || local.BootID == s.guest.Boot.ID() {
 		return
 	}
 	text := fmt.Sprintf("%s continues from the disks of its replica, and this host restarted after they were written. If the host lost power then, "+

@@ -14,7 +14,7 @@ import (
 	"vmctl/node/replication/undo"
 	"vmctl/node/state/statetest"
 	"vmctl/store/durable"
-	"vmctl/vm"
+	"vmctl/vm/boottime"
 	"vmctl/vm/specs"
 )
 
@@ -81,7 +81,7 @@ func TestDisksSetBackOnlyIfWritesAreLost(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		identity, err := mirror.OpenReplicaStateFile(durable.FileSystem{}, filepath.Join(s.replicaDir(), "identity"), vm.HostBootID(), []string{path})
+		identity, err := mirror.OpenReplicaStateFile(durable.FileSystem{}, filepath.Join(s.replicaDir(), "identity"), (boottime.Boot{}).ID(), []string{path})
 		if err == nil {
 			err = errors.Join(image.PreservePreResyncContent(), identity.SetPreResyncContentPreserved(time.Now()), image.Close())
 		}

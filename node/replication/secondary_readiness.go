@@ -15,7 +15,6 @@ import (
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/vm"
-	"vmctl/vm/boottime"
 	"vmctl/vm/network"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
@@ -164,8 +163,8 @@ func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
 	if err != nil {
 		return candidate
 	}
-	s.ages.observe(status.Time, boottime.NowNS())
-	rebooted := now.LocalState().BootID != vm.HostBootID()
+	s.ages.observe(status.Time, s.guest.Boot.NowNS())
+	rebooted := now.LocalState().BootID != s.guest.Boot.ID()
 	s.guest.SetReplicaMemoryLost(rebooted && !status.Resumable || !status.HasMemory && now.Record().OwnProtection().ResumesOnFailover())
 	if now.Replica().DiskConsistency().Unflushed { // the disks have lost acknowledged writes
 		candidate.Epoch = now.LocalState().Prepared

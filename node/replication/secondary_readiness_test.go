@@ -16,7 +16,7 @@ import (
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/replication/undo"
 	"vmctl/node/state/statetest"
-	"vmctl/vm"
+	"vmctl/vm/boottime"
 	"vmctl/vm/specs"
 )
 
@@ -50,7 +50,7 @@ func newRestartReplica(t *testing.T) (*testSecondary, *checkpoint.Replica) {
 	s := newTestSecondary(t, "b")
 	statetest.SetState(s.guest, func(g *statetest.StateFields) { g.Record.Spec.Protection.Level = specs.ProtectRestart })
 	s.put(func(p *records.LocalState) {
-		*p = records.LocalState{Replica: true, Prepared: 1, BootID: vm.HostBootID(), Disks: []records.DiskSize{{Name: "disk0", Size: 1 << 20}}}
+		*p = records.LocalState{Replica: true, Prepared: 1, BootID: (boottime.Boot{}).ID(), Disks: []records.DiskSize{{Name: "disk0", Size: 1 << 20}}}
 	})
 	rep, err := s.open(t.Context())
 	if err != nil {
@@ -166,7 +166,7 @@ func TestReplicaAfterAPowerCut(t *testing.T) {
 	if !s.candidate(t.Context()).Ready {
 		t.Error("the replica cannot take over")
 	}
-	if kept := keptByBoot(local, rep.DiskConsistency()); kept != records.KeptToCheckpoint {
+	if kept := keptByBoot(local, (boottime.Boot{}).ID(), rep.DiskConsistency()); kept != records.KeptToCheckpoint {
 		t.Errorf("a takeover would tell the former owner that it has kept %q", kept)
 	}
 	if local.Retained != nil {

@@ -73,8 +73,8 @@ func (s *Secondary) beginImageChanges() error {
 
 // rejoin opens a replica that already has the requested disks.
 func (s *Secondary) rejoin(ctx context.Context, local records.LocalState, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
-	if local.BootID != vm.HostBootID() && !request.Grow {
-		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.BootID = vm.HostBootID() }); err != nil {
+	if local.BootID != s.guest.Boot.ID() && !request.Grow {
+		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.BootID = s.guest.Boot.ID() }); err != nil {
 			return nil, err
 		}
 	}
@@ -138,7 +138,7 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 	err = s.guest.UpdateLocalState(func(p *records.LocalState) {
 		*p = records.LocalState{
 			Replica: true, Seat: request.Seat, Seed: request.Seed, Prepared: request.Epoch, Disks: request.Disks, SwitchedOver: left,
-			SwitchedOverAt: local.SwitchedOverAt, BootID: vm.HostBootID(), Relocated: moved, UserFiles: files, Retained: retained,
+			SwitchedOverAt: local.SwitchedOverAt, BootID: s.guest.Boot.ID(), Relocated: moved, UserFiles: files, Retained: retained,
 			Alteration: cmp.Or(request.Alteration, local.Alteration),
 		}
 	})

@@ -13,7 +13,6 @@ import (
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/vm"
-	"vmctl/vm/boottime"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
@@ -55,10 +54,10 @@ func (s *Secondary) unmountedDisk() string {
 			return fmt.Sprintf("disk %s: %s", d.Name, problem)
 		}
 		if why := s.host.whyHidden(d.Path); why != "" {
-			s.hiddenAt.Store(int64(boottime.NowNS()))
+			s.hiddenAt.Store(int64(s.guest.Boot.NowNS()))
 			return fmt.Sprintf("disk %s: %s", d.Name, why)
 		}
-		if disk.IsHostDevice(d.Path) && time.Duration(int64(boottime.NowNS())-s.hiddenAt.Load()) < deviceWait {
+		if disk.IsHostDevice(d.Path) && time.Duration(int64(s.guest.Boot.NowNS())-s.hiddenAt.Load()) < deviceWait {
 			return fmt.Sprintf("disk %s: the device %s has not appeared yet", d.Name, d.Path)
 		}
 	}

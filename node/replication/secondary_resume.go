@@ -12,7 +12,6 @@ import (
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/vm"
-	"vmctl/vm/boottime"
 )
 
 // resumeInNewQEMU loads a checkpoint into a new QEMU, and resumes the guest unless it is to stay
@@ -27,7 +26,7 @@ func (s *Secondary) savedState(from replica.Checkpoint, rep *checkpoint.Replica)
 	return run.SavedState{
 		Devices: from.DeviceState, RAM: from.RAMPath, Connections: from.Connections, Output: from.Output,
 		CapturedAt: func() time.Time {
-			return time.Now().Add(-from.ClockLag - s.ages.age(from.Time, boottime.NowNS(), time.Now()))
+			return time.Now().Add(-from.ClockLag - s.ages.age(from.Time, s.guest.Boot.NowNS(), time.Now()))
 		},
 		ShouldRun: func() bool { return s.runStateAfterResume(from) == string(vm.StateRunning) && !s.staysHeld() },
 		Commit:    func(ctx context.Context) error { _, err := rep.ActivatePromotedCheckpoint(ctx); return err },

@@ -98,7 +98,7 @@ type Service struct {
 
 // NewService returns the Service of a node.
 func NewService(deps NodeDeps) *Service {
-	env := vm.QEMUCompatCheckEnv{Host: deps.Runner.Host, RuntimeDir: deps.RuntimeDir, RAMDir: deps.RAMDir}
+	env := vm.QEMUCompatCheckEnv{Host: deps.Runner.Host, RuntimeDir: deps.RuntimeDir, RAMDir: deps.RAMDir, StartTrial: deps.Runner.Platform.StartTrial}
 	return &Service{
 		NodeDeps:      deps,
 		compatEnv:     env,

@@ -38,8 +38,8 @@ const (
 	handshakeInterval = time.Minute
 )
 
-// keepPartnerPrepared protects a guest whose disks are all shared, until ctx is canceled. The partner needs only
-// the spec and the boot files, so it stays eligible for a failover while it is unreachable.
+// keepPartnerPrepared protects a guest that has neither local disks nor checkpoints, until ctx is canceled. The partner needs
+// only the spec and the boot files, so it stays eligible for a failover while it is unreachable.
 func (s *Primary) keepPartnerPrepared(ctx context.Context, m *state.Machine) {
 	if m.StartedByPreviousAgent {
 		if err := m.ResumeIfLeftPausedByAgent(ctx); err != nil {
@@ -51,7 +51,9 @@ func (s *Primary) keepPartnerPrepared(ctx context.Context, m *state.Machine) {
 		delay := handshakeInterval
 		if err := s.preparePartner(ctx); err == nil {
 			retry = minRetryDelay
+			s.holdSlot.releaseGuest() // only a guest without any disk is held here
 		} else if ctx.Err() == nil {
+			s.eligibility.abandonHold(ctx, err)
 			s.statusReporter.onReplicationLost(err)
 			delay, retry = retry, min(2*retry, maxRetryDelay)
 		}
@@ -69,7 +71,11 @@ func (s *Primary) preparePartner(ctx context.Context) error {
 	s.statusReporter.setStopReason("")
 	s.guest.MarkReplicaSynced()
 	name := s.guest.Name()
-	s.host.Journal.Record(events.Info, "replica-synced", name, fmt.Sprintf("%s can restart %s from its shared disks", s.partnerClient.ReplicaNode(), name))
+	text := fmt.Sprintf("%s can restart %s", s.partnerClient.ReplicaNode(), name)
+	if s.guest.Spec().HasSharedDisks() {
+		text += " from its shared disks"
+	}
+	s.host.Journal.Record(events.Info, "replica-synced", name, text)
 	return nil
 }
 
@@ -159,7 +165,7 @@ func (s *SharedDisks) problem() string {
 // disk. The partner must be marked outdated, or its QEMU could be blocklisted.
 func (s *SharedDisks) ShutOutEarlierQEMUs(ctx context.Context) error {
 	// An operator may have promoted the guest on the partner while this host was down.
-	if now := s.guest.State(); now.Epoch() > 1 && now.LocalState().WriterBoot != vm.HostBootID() && s.areInDirectory() {
+	if now := s.guest.State(); now.Epoch() > 1 && now.LocalState().WriterBoot != s.guest.Boot.ID() && s.areInDirectory() {
 		_, err := s.requestRelease(ctx, now.Epoch())
 		if refused := new(wire.RefusedError); errors.As(err, &refused) && refused.Code == string(model.Conflict) {
 			return fmt.Errorf("%s may still write to the shared disks: %w. Repair its storage, or power it off", s.partner(), err)
@@ -205,7 +211,7 @@ func (s *SharedDisks) acquire(ctx context.Context, epoch uint64) (finalCheckpoin
 	if err != nil {
 		return 0, fmt.Errorf("take over the shared disks of %s: %w: %w", s.guest.Name(), vm.ErrMissingPrerequisite, err)
 	}
-	return release.Checkpoint, s.guest.UpdateLocalState(func(p *records.LocalState) { p.WriterBoot = vm.HostBootID() })
+	return release.Checkpoint, s.guest.UpdateLocalState(func(p *records.LocalState) { p.WriterBoot = s.guest.Boot.ID() })
 }
 
 // releaseAnswer is the outcome of requestRelease.
@@ -328,7 +334,7 @@ func (s *SharedDisks) grantRelease(ctx context.Context, epoch uint64) (records.S
 		return release, nil
 	case !qemuGone:
 		return release, refuse(model.Conflict, "its QEMU has not exited")
-	case s.guest.State().LocalState().WriterBoot != vm.HostBootID():
+	case s.guest.State().LocalState().WriterBoot != s.guest.Boot.ID():
 		return release, nil
 	}
 	ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout-time.Second)

@@ -297,7 +297,7 @@ func (s *Standby) Stop(reason string) {
 	case <-time.After(guardExitTimeout): // an unresponsive guard would block the next start
 		ctx, cancel := context.WithTimeout(context.Background(), guardExitTimeout)
 		defer cancel()
-		if err := guard.KillUnresponsive(ctx, s.guest.Layout.GuardConfigPath()); err != nil && !errors.Is(err, guard.ErrGone) {
+		if err := s.host.Runner.Platform.Guards().KillUnresponsive(ctx, s.guest.Layout.GuardConfigPath()); err != nil && !errors.Is(err, guard.ErrGone) {
 			s.guest.Log.Warn("the guard of the guest's standby does not stop", "error", err)
 		}
 	}

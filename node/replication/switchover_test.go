@@ -15,7 +15,7 @@ import (
 	"vmctl/node/replication/mirror"
 	"vmctl/node/state/statetest"
 	"vmctl/store/durable"
-	"vmctl/vm"
+	"vmctl/vm/boottime"
 	"vmctl/vm/specs"
 )
 
@@ -143,7 +143,7 @@ func TestSwitchoverDisksMarkedConsistentOnce(t *testing.T) {
 	s := newFormerOwner(t)
 	s.test.SetLocalState(records.LocalState{
 		Replica: true, Prepared: 4, SwitchedOver: s.local().SwitchedOver,
-		SwitchedOverAt: switchoverTime, BootID: vm.HostBootID(), Disks: diskSizes(8*kib, 16*kib),
+		SwitchedOverAt: switchoverTime, BootID: (boottime.Boot{}).ID(), Disks: diskSizes(8*kib, 16*kib),
 	})
 	for _, consistent := range []bool{true, false} {
 		replica, err := s.open(t.Context())
@@ -196,7 +196,7 @@ func TestPromoteDisksWithoutCheckpoint(t *testing.T) {
 func TestNoUnflushedWarningWithoutReboot(t *testing.T) {
 	s := newWithReplica(t)
 	d := s.test.EventFixture
-	s.put(func(p *records.LocalState) { p.BootID = vm.HostBootID() })
+	s.put(func(p *records.LocalState) { p.BootID = (boottime.Boot{}).ID() })
 	if err := s.promoteDisks(t.Context(), 5); err != nil {
 		t.Fatal(err)
 	}

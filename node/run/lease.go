@@ -11,7 +11,6 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
-	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 )
 
@@ -57,13 +56,13 @@ func (r *Runner) ForwardLeaseToAdoptedGuard(g *state.Guest, guardClient vm.Guard
 				isolation = wanted
 				updateIsolation(ctx, g, guardClient, wanted)
 			}
-			if s.Epoch() == status.Epoch && s.LeaseDeadline() != sent && s.LeaseDeadline() > boottime.NowNS() {
+			if s.Epoch() == status.Epoch && s.LeaseDeadline() != sent && s.LeaseDeadline() > g.Boot.NowNS() {
 				if err := r.renew(ctx, g, guardClient, s, enforced); err == nil {
 					sent, enforced = s.LeaseDeadline(), s.LeaseDeadline()
 				}
 			}
 			if enforced != 0 && enforced != guard.NoLeaseDeadline {
-				expiry.Reset(time.Duration(max(enforced-boottime.NowNS(), 0)) + guardGrace)
+				expiry.Reset(time.Duration(max(enforced-g.Boot.NowNS(), 0)) + guardGrace)
 			}
 			select {
 			case <-changed:
@@ -86,22 +85,22 @@ func (r *Runner) ForwardLeaseToAdoptedGuard(g *state.Guest, guardClient vm.Guard
 // otherwise prevent the guest from starting again.
 func (r *Runner) verifyFrozen(ctx context.Context, g *state.Guest, client vm.Guard) {
 	var err error
-	for begin := boottime.NowNS(); ; {
+	for begin := g.Boot.NowNS(); ; {
 		var status guard.Status
 		if status, err = statusWithin(ctx, client, guardStatusTimeout); ctx.Err() != nil || errors.Is(err, guard.ErrGone) {
 			return
 		}
-		if err == nil && (status.Frozen || status.Deadline > boottime.NowNS()) {
+		if err == nil && (status.Frozen || status.Deadline > g.Boot.NowNS()) {
 			return
 		}
-		if !errors.Is(err, context.DeadlineExceeded) || boottime.NowNS()-begin > int64(frozenGuardTimeout) || !guard.IsProcessStopped(client.QEMUPID()) {
+		if !errors.Is(err, context.DeadlineExceeded) || g.Boot.NowNS()-begin > int64(frozenGuardTimeout) || !guard.IsProcessStopped(client.QEMUPID()) {
 			break
 		}
 	}
 	killErr := client.KillQEMUDirectly()
 	killCtx, cancelKill := context.WithTimeout(context.WithoutCancel(ctx), guardKillTimeout)
 	defer cancelKill()
-	if failed := guard.KillUnresponsive(killCtx, client.LaunchConfig().ConfigPath); failed != nil && !errors.Is(failed, guard.ErrGone) {
+	if failed := r.Platform.Guards().KillUnresponsive(killCtx, client.LaunchConfig().ConfigPath); failed != nil && !errors.Is(failed, guard.ErrGone) {
 		g.Log.Warn("cannot kill a guard that does not answer", "error", failed)
 	}
 	text := fmt.Sprintf("the lease of %s has ended, but its guard did not freeze the guest, so the guest was killed (%v, %v)", g.Name(), err, killErr)
@@ -130,7 +129,7 @@ func updateIsolation(ctx context.Context, g *state.Guest, client vm.Guard, wante
 // must check that the guest is frozen.
 func (r *Runner) renew(ctx context.Context, g *state.Guest, client vm.Guard, s state.State, enforced int64) error {
 	timeout := renewTimeout
-	if left := enforced - boottime.NowNS(); left > 0 {
+	if left := enforced - g.Boot.NowNS(); left > 0 {
 		timeout = min(timeout, time.Duration(min(left, int64(renewTimeout)))+guardGrace)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)

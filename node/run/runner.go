@@ -147,6 +147,5 @@ func (r *Runner) InspectDisk(ctx context.Context, g *state.Guest, d specs.Disk) 
 	if err := r.CheckDiskBackingFilesAllowed(g, d); err != nil {
 		return disk.Info{}, err
 	}
-	file := g.DiskFile(d)
-	return disk.QEMUImg{Path: r.Host.QEMUImg}.InfoWithFormat(ctx, file.Path, file.Format)
+	return r.Platform.Images().Inspect(ctx, disk.QEMUImg{Path: r.Host.QEMUImg}, g.DiskFile(d))
 }

@@ -15,6 +15,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/vm"
+	"vmctl/vm/boottime"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
@@ -26,6 +27,7 @@ const RequestTimeout = 3 * time.Second
 type Base struct {
 	Node     string
 	StateDir string
+	Boot     boottime.Boot
 	Self     *cluster.LocalNode
 	Guests   *guest.Manager
 	Peers    *cluster.Peers

@@ -15,7 +15,6 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/replication/ledger"
 	"vmctl/vm"
-	"vmctl/vm/boottime"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
@@ -88,7 +87,7 @@ func (g *Guest) RecoverFromDiskFailure(ctx context.Context) error {
 func (g *Guest) openLedger(local records.LocalState) *ledger.Ledger {
 	return ledger.Open(ledger.Options{
 		Dir: g.Layout.State, ActivityLogFileName: filepath.Base(g.Layout.ActivityLogPath()), Guest: g.ID, Log: g.Log,
-		BootID: vm.HostBootID(), BootTime: time.Now().Add(-time.Duration(boottime.NowNS())),
+		BootID: g.Boot.ID(), BootTime: time.Now().Add(-g.Boot.Uptime()),
 		GuestRanSinceReplica: local.Epoch != 0, ImagePath: g.diskPath, ReferencedFiles: g.referencedFiles, OnWrite: g.host.OnDiskWrite,
 		IsRemoved: func(name string) bool {
 			return !slices.ContainsFunc(g.Spec().Disks, func(d specs.Disk) bool { return d.Name == name })

@@ -14,6 +14,7 @@ import (
 	"vmctl/node/replication/ledger"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/boottime"
 	"vmctl/vm/specs"
 )
 
@@ -22,6 +23,7 @@ type Guest struct {
 	ID     string // UUID
 	Layout vm.Layout
 	Log    *slog.Logger
+	Boot   boottime.Boot // of this host
 
 	host     NodeDeps
 	onChange func(*State)
@@ -39,6 +41,7 @@ type Guest struct {
 // NodeDeps holds the node-level dependencies of a Guest.
 type NodeDeps struct {
 	Name   string
+	Boot   boottime.Boot
 	Layout func(id string) vm.Layout
 	DB     *store.DB
 	Log    *slog.Logger
@@ -63,8 +66,9 @@ type Peers interface {
 // and under the lock, so it must not block or call methods of the Guest.
 func New(host NodeDeps, uuid string, record records.Guest, local records.LocalState, onChange func(*State)) *Guest {
 	g := &Guest{
-		ID: uuid, Layout: host.Layout(uuid), Log: host.Log.With("vm", record.Spec.Name), host: host, onChange: onChange, changed: make(chan struct{}),
-		state: State{record: record, local: local, phase: Unreplicated, self: ha.NodeID(host.Name)},
+		ID: uuid, Layout: host.Layout(uuid), Log: host.Log.With("vm", record.Spec.Name), Boot: host.Boot,
+		host: host, onChange: onChange, changed: make(chan struct{}),
+		state: State{record: record, local: local, phase: Unreplicated, self: ha.NodeID(host.Name), boot: host.Boot},
 	}
 	g.Ledger = sync.OnceValue(func() *ledger.Ledger { return g.openLedger(local) })
 	return g

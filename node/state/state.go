@@ -89,13 +89,14 @@ type State struct {
 	missingPrerequisites string                       // what this host is missing to run the guest; empty if nothing
 
 	self ha.NodeID
+	boot boottime.Boot
 }
 
 // IsOwner reports whether this node owns the guest.
 func (s *State) IsOwner() bool { return s.owner == s.self }
 
 // HasLease reports whether this node owns the guest and holds an unexpired lease.
-func (s *State) HasLease() bool { return s.deadline > boottime.NowNS() && s.IsOwner() }
+func (s *State) HasLease() bool { return s.deadline > s.boot.NowNS() && s.IsOwner() }
 
 // IsRunning reports whether the guest has a QEMU process on this node.
 func (s *State) IsRunning() bool { return s.machine != nil }

@@ -2,6 +2,7 @@ package transport
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -34,6 +35,7 @@ type DialTarget struct {
 	Fingerprint []byte          // pins the certificate of a witness
 	Gate        Gate            // may be nil
 	Links       *throttle.Links // may be nil
+	Network     Network         // nil means TCP
 }
 
 // Dial opens a mutual-TLS connection to a node or a witness. purpose selects the service at the
@@ -52,7 +54,7 @@ func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest s
 	}
 	var cert *x509.Certificate
 	began := time.Now()
-	raw, err := dialTLS(ctx, to.Addr, &id.keyPair, func(chain []*x509.Certificate) (err error) {
+	raw, err := dialTLS(ctx, cmp.Or[Network](to.Network, TCP{}), to.Addr, &id.keyPair, func(chain []*x509.Certificate) (err error) {
 		if err = check(chain); err == nil {
 			cert = chain[0]
 		}
@@ -101,16 +103,17 @@ func exchangeHellos(raw net.Conn, hello wire.Hello, opts wire.Options, timeout t
 
 // dialTLS establishes a mutual-TLS connection and verifies the server's certificate chain with
 // check. TLS 1.3 proves that the server holds the private key.
-func dialTLS(ctx context.Context, addr string, cert *tls.Certificate, check func([]*x509.Certificate) error, timeout time.Duration) (net.Conn, error) {
+func dialTLS(
+	ctx context.Context, network Network, addr string, cert *tls.Certificate, check func([]*x509.Certificate) error, timeout time.Duration,
+) (net.Conn, error) {
 	config := clientConfig(cert, check)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	dialer := &net.Dialer{KeepAlive: 5 * time.Second}
-	raw, err := dialer.DialContext(ctx, "tcp", addr)
-	var conn *tls.Conn
+	raw, err := network.Dial(ctx, addr)
+	var conn net.Conn
 	if err == nil {
-		conn = tls.Client(wire.NewCoalescingConn(raw), config)
-		if err = conn.HandshakeContext(ctx); err != nil {
+		conn, err = network.SecureClient(ctx, wire.NewCoalescingConn(raw), config)
+		if err != nil {
 			raw.Close()
 		}
 		if errors.Is(err, context.DeadlineExceeded) {

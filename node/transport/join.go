@@ -46,7 +46,9 @@ type JoinReply struct {
 
 // JoinCluster asks the cluster member at memberAddr to admit the node that request describes. It returns this node's new
 // TLS identity, and the cluster's members and settings in encoded form.
-func JoinCluster(ctx context.Context, memberAddr string, token OneTimeToken, request JoinRequest) (_ *TLSIdentity, clusterState []byte, _ error) {
+func JoinCluster(
+	ctx context.Context, network Network, memberAddr string, token OneTimeToken, request JoinRequest,
+) (_ *TLSIdentity, clusterState []byte, _ error) {
 	key, err := NewPrivateKeyDER()
 	if err != nil {
 		return nil, nil, err
@@ -62,7 +64,7 @@ func JoinCluster(ctx context.Context, memberAddr string, token OneTimeToken, req
 	request.Secret, request.PublicKey = token.Secret, public
 	ownName := request.Node
 	var reply JoinReply
-	if err := callPinned(ctx, memberAddr, nil, token.Fingerprint, wire.Hello{Node: ownName, Purpose: PurposeJoin}, request, &reply); err != nil {
+	if err := callPinned(ctx, network, memberAddr, nil, token.Fingerprint, wire.Hello{Node: ownName, Purpose: PurposeJoin}, request, &reply); err != nil {
 		return nil, nil, fmt.Errorf("join through %s: %w", memberAddr, err)
 	}
 	reply.Credentials.Node, reply.Credentials.Key = ownName, key
@@ -115,11 +117,11 @@ type WitnessEnrolReply struct {
 }
 
 // EnrolWithWitness asks the witness at addr to serve this cluster.
-func (id *TLSIdentity) EnrolWithWitness(ctx context.Context, addr string, token OneTimeToken) (WitnessEnrolReply, error) {
+func (id *TLSIdentity) EnrolWithWitness(ctx context.Context, network Network, addr string, token OneTimeToken) (WitnessEnrolReply, error) {
 	request := WitnessEnrolRequest{Secret: token.Secret, Cluster: id.Cluster, ClusterName: id.ClusterName, CACert: id.CACert, Pins: id.Pins.Live()}
 	var reply WitnessEnrolReply
 	hello := wire.Hello{Cluster: id.Cluster, Node: id.Node, Purpose: PurposeEnrol}
-	if err := callPinned(ctx, addr, &id.keyPair, token.Fingerprint, hello, request, &reply); err != nil {
+	if err := callPinned(ctx, network, addr, &id.keyPair, token.Fingerprint, hello, request, &reply); err != nil {
 		return reply, fmt.Errorf("enrol with the witness at %s: %w", addr, err)
 	}
 	return reply, nil
@@ -128,8 +130,8 @@ func (id *TLSIdentity) EnrolWithWitness(ctx context.Context, addr string, token 
 // callPinned makes one request on a new connection to a server that is known only by the
 // certificate fingerprint in a token. It serves joining and enrolment, which are not urgent, so it
 // allows the longer handshakeTimeout for the sake of slow links.
-func callPinned(ctx context.Context, addr string, cert *tls.Certificate, fingerprint []byte, hello wire.Hello, request, reply any) error {
-	raw, err := dialTLS(ctx, addr, cert, verifyPinned(fingerprint), handshakeTimeout)
+func callPinned(ctx context.Context, network Network, addr string, cert *tls.Certificate, fingerprint []byte, hello wire.Hello, request, reply any) error {
+	raw, err := dialTLS(ctx, network, addr, cert, verifyPinned(fingerprint), handshakeTimeout)
 	if err != nil {
 		return err
 	}

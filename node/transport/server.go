@@ -11,10 +11,8 @@ import (
 	"net"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
 	"golang.org/x/time/rate"
 
 	"vmctl/ha/wire"
@@ -55,6 +53,7 @@ type Server struct {
 	Authorizer ConnAuthorizer
 	Gate       Gate            // may be nil
 	Links      *throttle.Links // may be nil
+	Network    Network         // nil means TCP
 	Handlers   map[string]ConnHandler
 	Options    wire.Options // applied after the handshake
 	LowMemory  bool         // omits a 64 KiB buffer per connection that speeds up bulk data
@@ -149,21 +148,20 @@ func (s *Server) handshake(
 	if !s.LowMemory {
 		raw = wire.NewCoalescingConn(raw)
 	}
-	tlsConn := tls.Server(raw, &tls.Config{
+	tlsConn, chain, err := cmp.Or[Network](s.Network, TCP{}).SecureServer(ctx, raw, &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		Certificates:           []tls.Certificate{*cert},
 		ClientAuth:             tls.RequestClientCert, // the certificate is verified after the handshake, regardless of the current time
 		SessionTicketsDisabled: true,
 		GetConfigForClient:     func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, entry.WaitUntilHandshakeAllowed() },
 	})
-	if err := tlsConn.HandshakeContext(ctx); err != nil {
+	if err != nil {
 		return nil, wire.Hello{}, fmt.Errorf("TLS: %w", err)
 	}
 	conn := wire.NewConn(tlsConn, wire.Options{
 		MaxFrame: s.Options.MaxFrame, ReadBufferSize: s.Options.ReadBufferSize, ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout,
 	})
 	conn.LimitReceivedFrameSize(maxUnauthenticatedFrame)
-	chain := tlsConn.ConnectionState().PeerCertificates
 	welcome, installation := wire.HelloReply{Node: s.Self}, uint64(0)
 	if s.Gate != nil {
 		welcome.Lineage = s.Gate.Lineage(Remote{})
@@ -192,15 +190,4 @@ func (s *Server) handshake(
 	}
 	conn.SetTimeouts(s.Options.ReadTimeout, s.Options.WriteTimeout)
 	return conn, hello, nil
-}
-
-// Listen opens a listener for other nodes. The kernel passes a connection on only once it has data or is a
-// second old. Probes of the kernel therefore neither wake the agent, nor fill the backlog of a stopped one.
-func Listen(addr string) (net.Listener, error) {
-	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) (err error) {
-		failure := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_DEFER_ACCEPT, 1) })
-		return cmp.Or(failure, err)
-	}}
-	config.SetMultipathTCP(false) // older kernels do not defer for it
-	return config.Listen(context.Background(), "tcp", addr)
 }

@@ -88,7 +88,7 @@ func joinToken(id *TLSIdentity) OneTimeToken {
 
 func TestJoinThenDial(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	id, extra, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "b", Addr: "10.0.0.2:7440"})
+	id, extra, err := JoinCluster(t.Context(), TCP{}, a.addr, joinToken(a.id), JoinRequest{Node: "b", Addr: "10.0.0.2:7440"})
 	if err != nil || string(extra) != "extra" || id.Node != "b" || id.Cluster != a.id.Cluster {
 		t.Fatal(id, extra, err)
 	}
@@ -111,24 +111,24 @@ func TestJoinRefused(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"))
 	used := joinToken(a.id)
 	used.Secret = []byte("ffffffffffffffff")
-	_, _, err := JoinCluster(t.Context(), a.addr, used, JoinRequest{Node: "b"})
+	_, _, err := JoinCluster(t.Context(), TCP{}, a.addr, used, JoinRequest{Node: "b"})
 	var refused *wire.RefusedError
 	if !errors.As(err, &refused) || refused.Code != "conflict" {
 		t.Fatalf("a used token: %v", err)
 	}
 	other := joinToken(newTestIdentity(t, "x"))
-	if _, _, err := JoinCluster(t.Context(), a.addr, other, JoinRequest{Node: "b"}); !errors.Is(err, ErrUntrusted) {
+	if _, _, err := JoinCluster(t.Context(), TCP{}, a.addr, other, JoinRequest{Node: "b"}); !errors.Is(err, ErrUntrusted) {
 		t.Fatalf("another cluster's token: got %v, want ErrUntrusted", err)
 	}
 }
 
 func TestUntrustedNodesAreRefused(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "b"})
+	b, _, err := JoinCluster(t.Context(), TCP{}, a.addr, joinToken(a.id), JoinRequest{Node: "b"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	gone, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "gone"})
+	gone, _, err := JoinCluster(t.Context(), TCP{}, a.addr, joinToken(a.id), JoinRequest{Node: "gone"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -195,7 +195,7 @@ func TestEmptyNodeNameIsRefused(t *testing.T) {
 
 func TestNoCertificateNoService(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	raw, err := dialTLS(t.Context(), a.addr, nil, verifyPinned(CertFingerprint(a.id.Cert)), dialTimeout)
+	raw, err := dialTLS(t.Context(), TCP{}, a.addr, nil, verifyPinned(CertFingerprint(a.id.Cert)), dialTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -236,7 +236,7 @@ func TestWitness(t *testing.T) {
 	if _, err := id.Dial(t.Context(), to, purposeEcho, "", wire.Options{}); !errors.Is(err, wire.ErrRefused) {
 		t.Fatalf("dial before enrolment: got %v, want ErrRefused", err)
 	}
-	if reply, err := id.EnrolWithWitness(t.Context(), addr, token); err != nil || reply.Witness != "w" {
+	if reply, err := id.EnrolWithWitness(t.Context(), TCP{}, addr, token); err != nil || reply.Witness != "w" {
 		t.Fatal(reply, err)
 	}
 	conn, err := id.Dial(t.Context(), to, purposeEcho, "", wire.Options{})
@@ -354,7 +354,7 @@ func FuzzParseToken(f *testing.F) {
 // do not lock out another address.
 func TestIdleConnectionsFromOneAddress(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "b"})
+	b, _, err := JoinCluster(t.Context(), TCP{}, a.addr, joinToken(a.id), JoinRequest{Node: "b"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -420,7 +420,7 @@ func TestJoinOverSlowLink(t *testing.T) {
 	t.Parallel()
 	a := startNode(t, newTestIdentity(t, "a"), "b")
 	addr := startSlowProxy(t, a.addr, dialTimeout/2+dialTimeout/10)
-	id, _, err := JoinCluster(t.Context(), addr, joinToken(a.id), JoinRequest{Node: "b", Addr: "10.0.0.2:7440"})
+	id, _, err := JoinCluster(t.Context(), TCP{}, addr, joinToken(a.id), JoinRequest{Node: "b", Addr: "10.0.0.2:7440"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -437,7 +437,7 @@ func TestJoinOverSlowLink(t *testing.T) {
 // from many addresses or from its own.
 func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	b, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "b"})
+	b, _, err := JoinCluster(t.Context(), TCP{}, a.addr, joinToken(a.id), JoinRequest{Node: "b"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -462,7 +462,7 @@ func TestIdleConnectionsDoNotKeepThePeerOut(t *testing.T) {
 // handler would otherwise quote its contents in the rejection and in an event.
 func TestLargeJoinRequestIsNotRead(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	_, _, err := JoinCluster(t.Context(), a.addr, joinToken(a.id), JoinRequest{Node: "b", Addr: strings.Repeat("x", 1<<20)})
+	_, _, err := JoinCluster(t.Context(), TCP{}, a.addr, joinToken(a.id), JoinRequest{Node: "b", Addr: strings.Repeat("x", 1<<20)})
 	if err == nil || errors.Is(err, wire.ErrRefused) {
 		t.Errorf("got %.100v, want a closed connection", err)
 	}

@@ -9,7 +9,6 @@ import (
 
 	"vmctl/ha"
 	"vmctl/store"
-	"vmctl/vm/boottime"
 )
 
 // cluster holds the votes that one table has for one cluster.
@@ -38,7 +37,7 @@ func pairOf(a, b string) pair { return pair{min(a, b), max(a, b)} }
 
 var errExpelled = errors.New("the node was removed from its cluster")
 
-func now() ha.Time { return ha.Time(boottime.NowNS()) }
+func (c *cluster) now() ha.Time { return ha.Time(c.service.Boot.NowNS()) }
 
 func (s *Service) newCluster(id, name string, t table, limits Limits) *cluster {
 	return &cluster{
@@ -68,7 +67,7 @@ func (c *cluster) addPair(p pair, records []ha.GuestRecord) error {
 	}
 	w, err := ha.NewWitness(ha.WitnessSetup{
 		Self: c.voterID, StartCount: c.service.StartCount, Timing: ha.DefaultLeaseTiming(),
-		Start: now(), Records: records, KeepTombstones: c.table.isSwept(),
+		Start: c.now(), Records: records, KeepTombstones: c.table.isSwept(),
 	})
 	if err == nil {
 		c.pairs[p] = w
@@ -107,7 +106,7 @@ func (c *cluster) admitMessage(p pair, m ha.Message) error {
 // resulting votes first. If that fails, the state machine is rolled back and its other actions are
 // discarded.
 func (c *cluster) step(p pair, event ha.Event) (replies []ha.Message) {
-	actions := c.pairs[p].Step(now(), event)
+	actions := c.pairs[p].Step(c.now(), event)
 	if slices.ContainsFunc(actions, isDurable) {
 		if err := c.service.writer.persist(func(tx *store.Tx) error { return c.store(tx, p, actions) }); err != nil {
 			return c.step(p, ha.PersistFailed{Err: err.Error()})

@@ -13,6 +13,7 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/transport"
 	"vmctl/store"
+	"vmctl/vm/boottime"
 )
 
 // The purposes of the connections to a voter. On PurposeVote, Hello.Guest names the caller's partner.
@@ -52,6 +53,7 @@ type Service struct {
 	ID ha.NodeID
 	// StartCount must be higher than at every earlier start.
 	StartCount uint64
+	Boot       boottime.Boot
 	Log        *slog.Logger
 	// OnFatalStoreError, if set, is called when the database accepts no more writes until it is
 	// reopened. It is called before any state machine learns of the failure, and never concurrently.

@@ -23,6 +23,7 @@ import (
 	"vmctl/node/transport/lineage"
 	"vmctl/node/vote"
 	"vmctl/store"
+	"vmctl/vm/boottime"
 )
 
 // Config holds the settings of a witness.
@@ -31,6 +32,17 @@ type Config struct {
 	StateDir string
 	Listen   string
 	Log      *slog.Logger
+
+	// A simulated host sets these.
+	Boot    boottime.Boot
+	Network transport.Network
+}
+
+func (c *Config) listen() (net.Listener, error) {
+	if c.Network != nil {
+		return c.Network.Listen(c.Listen)
+	}
+	return net.Listen("tcp", c.Listen)
 }
 
 func (c *Config) check() error {
@@ -131,7 +143,7 @@ func Run(ctx context.Context, config Config, onListening func(addr string)) (err
 	if err != nil {
 		return err
 	}
-	listener, err := net.Listen("tcp", config.Listen)
+	listener, err := config.listen()
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return model.Errorf(model.Conflict, "listen for clusters: %v", err).WithHint("Another program uses this address. Give this witness another --listen.")
 	}
@@ -151,7 +163,8 @@ func newWitness(config Config, db *store.DB) (*witnessServer, error) {
 		return nil, err
 	}
 	w.votes = &vote.Service{
-		DB: db, ID: vote.ID(w.self.ID), StartCount: w.self.Boot, Log: config.Log, OnFatalStoreError: w.stopForStore, CountVote: w.gate.CountVote,
+		DB: db, ID: vote.ID(w.self.ID), StartCount: w.self.Boot, Boot: config.Boot, Log: config.Log,
+		OnFatalStoreError: w.stopForStore, CountVote: w.gate.CountVote,
 	}
 	if err := w.openClusters(); err != nil {
 		return nil, err
@@ -191,6 +204,7 @@ func (w *witnessServer) serve(ctx context.Context, listener net.Listener) error 
 		Self:       w.self.Name,
 		Authorizer: transport.WitnessAuthorizer{KeyPair: keyPair, LookupTrust: w.lookupTrust},
 		Gate:       w.gate,
+		Network:    w.config.Network,
 		Handlers:   handlers,
 		Options:    connOptions,
 		LowMemory:  true,

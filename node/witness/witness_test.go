@@ -141,7 +141,7 @@ func joinNode(t *testing.T, id *transport.TLSIdentity, node string) *transport.T
 	done := make(chan error, 1)
 	go func() { done <- server.Serve(ctx, listener) }()
 	defer func() { cancel(); <-done }()
-	other, _, err := transport.JoinCluster(ctx, listener.Addr().String(), token, transport.JoinRequest{Node: node})
+	other, _, err := transport.JoinCluster(ctx, transport.TCP{}, listener.Addr().String(), token, transport.JoinRequest{Node: node})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,7 +158,7 @@ func TestEnrolOnce(t *testing.T) {
 	if code := refusalCode(enrol(shop, addr, wrong)); code != api.Unsafe {
 		t.Errorf("a wrong token: %q", code)
 	}
-	if reply, err := shop.EnrolWithWitness(t.Context(), addr, token); err != nil || reply.Witness != "w" {
+	if reply, err := shop.EnrolWithWitness(t.Context(), transport.TCP{}, addr, token); err != nil || reply.Witness != "w" {
 		t.Fatal(reply, err)
 	}
 	if code := refusalCode(enrol(bank, addr, token)); code != api.Unsafe {

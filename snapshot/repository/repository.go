@@ -191,6 +191,17 @@ var coders struct {
 	decoders map[int]*zstd.Decoder
 }
 
+// PrepareCoders creates the shared coders for the default number of threads. A test calls it before its first synctest bubble,
+// because their channels would otherwise belong to that bubble.
+func PrepareCoders() {
+	for _, level := range []zstd.EncoderLevel{zstd.SpeedFastest, zstd.SpeedDefault} {
+		encoder, _, err := codersFor(runtime.GOMAXPROCS(0), level)
+		if err == nil { // opening a repository reports the error
+			encoder.EncodeAll([]byte{0}, nil)
+		}
+	}
+}
+
 func codersFor(threads int, level zstd.EncoderLevel) (*zstd.Encoder, *zstd.Decoder, error) {
 	coders.Lock()
 	defer coders.Unlock()

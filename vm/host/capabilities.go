@@ -80,6 +80,9 @@ func (p *QEMUProber) set(caps specs.QEMUCapabilities) {
 
 // CachedCapabilities returns the result of the last successful probe. It never waits for QEMU.
 func (p *QEMUProber) CachedCapabilities() specs.QEMUCapabilities {
+	if p == nil {
+		return specs.QEMUCapabilities{}
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.cached

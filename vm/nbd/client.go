@@ -54,6 +54,11 @@ func Dial(ctx context.Context, socketPath, exportName string) (*Client, error) {
 	return dial(ctx, socketPath, exportName, baseAllocation)
 }
 
+// Connect is like Dial on an open connection. The caller closes conn after an error.
+func Connect(ctx context.Context, conn net.Conn, exportName string) (*Client, error) {
+	return newClient(ctx, conn, exportName, baseAllocation)
+}
+
 // DialWithDirtyBitmap is like Dial for a QEMU export with the named dirty bitmap. BlockStatus then
 // reports clean ranges as Zero.
 func DialWithDirtyBitmap(ctx context.Context, socketPath, exportName, bitmapName string) (*Client, error) {

@@ -35,7 +35,7 @@ func TestMain(m *testing.M) {
 	case os.Args[1] == "etcd":
 		os.Exit(member.Main(os.Stdin, os.Stderr))
 	case os.Args[1] == "node":
-		store.BeforeCommit, wire.BeforeSend = announceCommit, announceMessage
+		store.InterceptCommit, wire.BeforeSend = announceCommit, announceMessage
 		actAsInstalledAgent()
 	}
 	os.Exit(cli.Main(os.Args, os.Stdin, os.Stdout, os.Stderr))
@@ -47,10 +47,11 @@ const announcementPrefix = "/proc/self/crash-point/"
 
 func announce(words ...string) { _ = unix.Unlink(announcementPrefix + strings.Join(words, " ")) }
 
-func announceCommit() {
+func announceCommit(_ string, write func() error) error {
 	if caller := callerOutside("vmctl/store."); !strings.HasPrefix(caller, "lineage.") { // a pulse, which comes every second
 		announce(string(commit), caller)
 	}
+	return write()
 }
 
 var httpRequest = regexp.MustCompile(`^([A-Z]+) (/[^ ?]*)\S* HTTP/1`)

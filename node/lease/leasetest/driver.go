@@ -11,6 +11,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/store"
+	"vmctl/vm/boottime"
 )
 
 // StartDriver runs the lease state machine of the named node until the test ends. Its decisions about
@@ -38,7 +39,7 @@ func StartDriver(t *testing.T, db *store.DB, selfName string, cluster ha.Cluster
 // NewDriver returns the Driver of a node in a pair that has no links. The peer counts as seen when the
 // lease core receives its message, and its silence grows with the core's clock, which a test can advance.
 func NewDriver(db *store.DB) (d *lease.Driver) {
-	return lease.NewDriver(db, slog.New(slog.DiscardHandler), func(string) (lastSeen time.Time) {
+	return lease.NewDriver(db, boottime.Boot{}, slog.New(slog.DiscardHandler), func(string) (lastSeen time.Time) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		_ = d.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) { // a Driver that does not run has seen nobody

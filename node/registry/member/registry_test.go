@@ -74,7 +74,7 @@ func newNodes(t *testing.T) (a, b, c *node) {
 	for _, name := range []string{"a", "b", "c"} {
 		n := &node{t: t, dir: t.TempDir(), host: fmt.Sprintf("127.%d.%d.%d", 1+os.Getpid()/256%254, os.Getpid()%256, 1+lastHost.Add(1)%254)}
 		n.Registry = &registry.Registry{
-			Node: name, Dir: n.dir, Command: []string{program, "etcd"}, Log: slog.New(slog.DiscardHandler),
+			Node: name, Dir: n.dir, Etcd: registry.Program{Command: []string{program, "etcd"}}, Log: slog.New(slog.DiscardHandler),
 			Cluster: membership{n, nodes}, Silence: n.silenceOf,
 			Adopt: func(_ context.Context, roster *records.Roster) error { n.adopt(roster); return nil },
 		}

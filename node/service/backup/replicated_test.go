@@ -57,7 +57,7 @@ func TestMarkFollowsTheReplication(t *testing.T) {
 func TestBackupFromBeforeTheReplicationAsks(t *testing.T) {
 	spec := agenttest.Spec("till", specs.ProtectNone).WithDefaults(vm.Host{})
 	for _, isMarked := range []bool{false, true} {
-		n := agenttest.New(t, "a", "a:7440")
+		n := agenttest.New(t)
 		gate := &notingGate{}
 		n.Guests.SetStartGate(gate)
 		restorer := restorerWithBackup(n, snapshot.Record{Spec: spec})

@@ -38,7 +38,7 @@ func TestBackupKeepsOrReportsEveryField(t *testing.T) {
 	needtest.Programs(t, "qemu-img")
 	for _, spec := range snapshotstest.FilledSpecs() {
 		t.Run(spec.Name, func(t *testing.T) {
-			n := agenttest.New(t, "a", "a:7440")
+			n := agenttest.New(t)
 			n.InstallQEMUImg()
 			work, err := restorerWithBackup(n, snapshot.Record{Spec: spec}).RestoreBackup(t.Context(), spec.Name, api.BackupRestoreOptions{}, ignoreWork)
 			n.Must(err)
@@ -54,7 +54,7 @@ func TestRestoreOnASmallerHost(t *testing.T) {
 
 	for _, options := range []api.BackupRestoreOptions{{}, {As: "copy", Start: true}, {Instant: true}} {
 		t.Run(spec.Name, func(t *testing.T) {
-			n := agenttest.New(t, "a", "a:7440")
+			n := agenttest.New(t)
 			restorer := restorerWithBackup(n, snapshot.Record{Spec: spec, Memory: true})
 			_, err := restorer.RestoreBackup(t.Context(), "till", options, func(api.BackupProgress) { t.Error("the restore has begun") })
 			n.WantRefusal(err, api.Usage, "--cpus")

@@ -29,7 +29,7 @@ func (rs *Restorer) targetDir(n *agenttest.Agent) string {
 
 func TestSnapshotRestoreAcceptsLoss(t *testing.T) {
 	needtest.Programs(t, "qemu-img")
-	n := agenttest.New(t, "a", "a:7440")
+	n := agenttest.New(t)
 	n.InstallQEMUImg()
 	spec := agenttest.Spec("till", specs.ProtectNone)
 	spec.Kernel = ""
@@ -61,7 +61,7 @@ func TestSnapshotRestoreAcceptsLoss(t *testing.T) {
 }
 
 func TestLostKernelCanBeReplaced(t *testing.T) {
-	n := agenttest.New(t, "a", "a:7440")
+	n := agenttest.New(t)
 	spec := agenttest.Spec("till", specs.ProtectNone).WithDefaults(vm.Host{})
 	spec.Kernel = "/boot/kernel"
 	rs := restorerWithBackup(n, snapshot.Record{Spec: spec})

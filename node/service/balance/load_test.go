@@ -3,7 +3,6 @@ package balance
 import (
 	"testing"
 
-	"vmctl/node/cluster"
 	"vmctl/node/pool"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
@@ -11,12 +10,12 @@ import (
 
 func TestBalancingAvoidsANearlyFullPool(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		info := agenttest.CurrentPeerInfo()
+		info := n.PeerInfo()
 		info.Pools = pool.Statuses{
 			{Name: specs.LocalPool, Default: true, Total: 1 << 40, Free: 4 << 30},
 			{Name: "roomy", Total: 1 << 40, Free: 100 << 30},
 		}
-		n.SyncFromPeer(cluster.SyncMessage{Node: info})
+		n.SetPeerInfo(info)
 		b := &Balancer{Base: n.Base, topology: n.Topology}
 
 		const refusal = "pool local of node b is nearly full"

@@ -19,9 +19,13 @@ func TestOnlyOneOfTwoGuestsGetsADevice(t *testing.T) {
 		n.Must(n.Devices.Mappings().Set("printer", &records.HostDevice{Type: hostdev.USB, On: map[string]string{"a": "usb:dead:beef"}}))
 		spec := agenttest.Spec("till", specs.ProtectNone)
 		spec.Devices = []specs.Device{{Name: "printer", Type: hostdev.USB}}
-		loser := n.MustCreate(spec)
-		spec.Name, spec.UUID = "rival", "00000000-0000-4000-8000-000000000001"
-		n.Must(errorOf(n.Devices.Locate(n.AddPeerGuest(spec), "printer")))
+		var loser, winner string
+		n.WhileApart(func() {
+			loser = n.MustCreate(spec)
+			spec.Name, spec.UUID = "rival", "00000000-0000-4000-8000-000000000001"
+			winner = n.Peer.MustCreate(spec)
+		})
+		n.Must(errorOf(n.Devices.Locate(winner, "printer")))
 		if _, err := n.Devices.Locate(loser, "printer"); !strings.Contains(fmt.Sprint(err), "guest rival has it too") {
 			t.Errorf("the second guest: %v", err)
 		}

@@ -126,7 +126,7 @@ func (e *Editor) createDiskFile(ctx context.Context, g *guest.Guest, op *guest.O
 	}
 	if err := g.UpdateLocalState(func(p *records.LocalState) {
 		if p.SetDiskFile(d.Name, inPool); d.IsShared() {
-			p.WriterBoot = vm.HostBootID()
+			p.WriterBoot = e.Boot.ID()
 		}
 	}); err != nil {
 		return nil, err

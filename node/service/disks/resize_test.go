@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/service/agenttest"
 	"vmctl/store/needtest"
 	"vmctl/vm/specs"
@@ -56,12 +55,12 @@ func TestResizeConsidersReplica(t *testing.T) {
 	needtest.QEMU(t)
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		wantSize := createWithDisk(n, specs.ProtectRestart)
-		info := agenttest.CurrentPeerInfo()
+		info := n.PeerInfo()
 		info.GrowsReplicas = false
-		n.SyncFromPeer(cluster.SyncMessage{Node: info})
+		n.SetPeerInfo(info)
 		n.WantRefusal(resizeDisk(n, "disk0", "8M", true), api.Conflict, "upgrade")
 		info.GrowsReplicas, info.FreeDiskBytes = true, 1<<20
-		n.SyncFromPeer(cluster.SyncMessage{Node: info})
+		n.SetPeerInfo(info)
 		n.WantRefusal(resizeDisk(n, "disk0", "8M", false), api.Unsafe, "b has only")
 		wantSize(4 * specs.MiB)
 		n.LosePeer() // an unreachable peer enlarges its replica later

@@ -270,7 +270,7 @@ func (s *Service) checkRecalled(ctx context.Context, id string) error {
 		return err
 	}
 
-	wasSeenRunning := uptime() < s.clearances.of(id).seenUntil || s.isRunningElsewhere(id)
+	wasSeenRunning := s.Boot.Uptime() < s.clearances.of(id).seenUntil || s.isRunningElsewhere(id)
 	if d.IsAnswered && wasSeenRunning {
 		return nil
 	}

@@ -123,7 +123,7 @@ func TestAllCommandsFindTheSameObstacle(t *testing.T) {
 	}{{8, nil, api.Usage, "cpus 8"}, {1, errors.New("there is no bridge br71"), api.Unsafe, "br71"}} {
 		agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
 			d := newDestination(n, tillWithCPUs(lack.cpus), nil)
-			n.MissingPrerequisite = lack.network
+			n.SetMissingPrerequisite(lack.network)
 
 			_, err := d.w.Test(t.Context(), "till", "", api.DRTestOptions{}, func(api.DRProgress) {})
 			n.WantRefusal(err, lack.code, "a promotion would be refused")
@@ -143,7 +143,7 @@ func TestAllCommandsFindTheSameObstacle(t *testing.T) {
 
 func TestAcceptWarnsOfAMissingBridge(t *testing.T) {
 	withShop(t, func(t *testing.T, s shop) {
-		s.MissingPrerequisite = errors.New("there is no such bridge")
+		s.SetMissingPrerequisite(errors.New("there is no such bridge"))
 		source, err := s.dr.Accept(t.Context(), "leeds", api.DRAcceptOptions{Networks: map[string]string{"br0": "br71"}})
 		if err != nil || !strings.Contains(strings.Join(source.Warnings, ""), "br71") {
 			t.Errorf("the warnings are %q: %v", source.Warnings, err)
@@ -221,7 +221,7 @@ func TestRebuiltSiteRegainsItsSettings(t *testing.T) {
 func TestOnlyTheDestinationForcesAMove(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
 		d := newDestination(n, tillWithCPUs(1), nil)
-		n.MissingPrerequisite = errors.New("there is no bridge br71")
+		n.SetMissingPrerequisite(errors.New("there is no bridge br71"))
 		_, err := d.w.Move(t.Context(), "till", "", api.DRMoveOptions{Force: true}, func(api.DRProgress) {})
 		n.WantRefusal(err, api.Usage, "--from")
 

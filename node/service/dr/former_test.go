@@ -39,7 +39,7 @@ func TestRemovalOfAFormerGuestLeavesEdits(t *testing.T) {
 		inAnHour := time.Now().Add(time.Hour)
 		synctest.Test(t, func(t *testing.T) {
 			time.Sleep(time.Until(inAnHour)) // files have real times, and get a token only once those are past
-			s := newShop(agenttest.New(t, "a", "a:7440"))
+			s := newShop(agenttest.New(t))
 			g, d := s.Guests.Get(s.id), specs.Disk{Name: "root", Format: specs.FormatRaw, Size: specs.MiB}
 			s.Must(g.UpdateOwnedRecord(func(r *records.Guest) { r.Spec.Disks = []specs.Disk{d} }))
 			path := g.DiskFile(d).Path
@@ -69,7 +69,7 @@ func TestRemovalOfAFormerGuestLeavesEdits(t *testing.T) {
 			}
 			if c.failsOnce {
 				s.Must(os.Remove(aside))
-				s.ResumeCleanups()
+				s.Restart()
 			}
 			original, err := file.Stat()
 			s.Must(err)
@@ -144,7 +144,7 @@ func TestOtherNodeKeepsAFormerGuest(t *testing.T) {
 		s := newShop(n)
 		st := s.makeFormer()
 		announce := func(list ...records.DivergedDisks) {
-			s.SyncFromPeer(cluster.SyncMessage{Node: agenttest.CurrentPeerInfo(), Diverged: map[string][]records.DivergedDisks{s.id: list}})
+			s.MergeFromPeer(cluster.SyncMessage{Diverged: map[string][]records.DivergedDisks{s.id: list}})
 		}
 		for _, d := range []records.DivergedDisks{
 			{Epoch: 7},

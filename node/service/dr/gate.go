@@ -25,6 +25,8 @@ const (
 
 // clearances holds why guests may start without asking the other site. A restarted agent knows none.
 type clearances struct {
+	boot boottime.Boot
+
 	mu               sync.Mutex
 	byGuest          map[string]clearance
 	running, waiting []string // the replicated guests that this node has last advertised
@@ -34,8 +36,6 @@ type clearance struct {
 	seenUntil, permitUntil, askedAt time.Duration // of the boot clock
 	refusal                         error         // the result of asking
 }
-
-func uptime() time.Duration { return time.Duration(boottime.NowNS()) }
 
 func (c *clearances) update(id string, change func(*clearance)) clearance {
 	c.mu.Lock()
@@ -53,11 +53,13 @@ func (c *clearances) of(id string) clearance { return c.update(id, func(*clearan
 
 // permit lets a guest's next start pass.
 func (c *clearances) permit(id string) {
-	c.update(id, func(c *clearance) { c.permitUntil = uptime() + permitLifetime })
+	now := c.boot.Uptime()
+	c.update(id, func(c *clearance) { c.permitUntil = now + permitLifetime })
 }
 
 func (c *clearances) pass(id string) {
-	c.update(id, func(c *clearance) { *c = clearance{seenUntil: uptime() + runningMemory} })
+	now := c.boot.Uptime()
+	c.update(id, func(c *clearance) { *c = clearance{seenUntil: now + runningMemory} })
 }
 
 // gatedHere returns this node's guests that may have to ask before a cold start: those that run, and those that have got no answer.
@@ -95,7 +97,7 @@ func (s *Service) observeRunning(all []standing) {
 			if !st.guest.ShouldRun() { // the other site may promote a stopped guest at once
 				c.seenUntil, c.refusal = 0, nil
 			} else if isSeen {
-				c.seenUntil, c.refusal = uptime()+runningMemory, nil
+				c.seenUntil, c.refusal = s.Boot.Uptime()+runningMemory, nil
 			} else if waitsAtOwner { // this node may have missed a short stop, and a failover must not end the waiting
 				c.seenUntil = 0
 			}
@@ -149,7 +151,7 @@ func (s *Service) Confirm(ctx context.Context, id string) error {
 	if err != nil || st.claim.IsFenced() || !st.isGated() && !st.claim.IsUntold() {
 		return s.CheckHeld(id)
 	}
-	c, now := s.clearances.of(id), uptime()
+	c, now := s.clearances.of(id), s.Boot.Uptime()
 	switch {
 	case now < c.permitUntil || st.claim.IsUntold():
 		s.clearances.pass(id)
@@ -167,7 +169,7 @@ func (s *Service) Confirm(ctx context.Context, id string) error {
 		refusal := api.Errorf(api.Unsafe, "start %s: site %s has not confirmed that it does not run there: %s. "+
 			"If you know that it does not, use `vmctl vm start %[1]s --confirm-not-promoted`", st.name(), st.claim.Site, api.AsError(err).Message)
 		defer signal(s.changed)
-		return s.clearances.update(id, func(c *clearance) { c.refusal, c.askedAt = refusal, uptime() }).refusal
+		return s.clearances.update(id, func(c *clearance) { c.refusal, c.askedAt = refusal, s.Boot.Uptime() }).refusal
 	}
 	if err != nil {
 		text := fmt.Sprintf("%s starts although site %s has not confirmed that it does not run there: %s", st.name(), st.claim.Site, describe(err))

@@ -3,7 +3,6 @@ package dr
 import (
 	"testing"
 
-	"vmctl/node/cluster"
 	"vmctl/node/offsite"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
@@ -15,11 +14,11 @@ func TestDoubtOutdatesAnOlderPartnerThatIsInSync(t *testing.T) {
 			s := newShop(n)
 			g := s.Guests.Get(n.MustCreate(agenttest.Spec("db", specs.ProtectRestart)))
 			theirs := n.AddPeerGuest(agenttest.Spec("mail", specs.ProtectRestart))
-			info := agenttest.CurrentPeerInfo()
+			info := n.PeerInfo()
 			if isOlder {
 				info.SpecFields = nil
 			}
-			s.SyncFromPeer(cluster.SyncMessage{Node: info})
+			s.SetPeerInfo(info)
 			s.Must(g.EnableFailoverToReplica(t.Context(), n.Core))
 
 			s.Must(s.dr.doubtListed("hq", offsite.Listing{Guests: map[string]string{g.ID: "db", theirs: "mail"}}))

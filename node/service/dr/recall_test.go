@@ -24,7 +24,7 @@ import (
 
 // withEmptyDatabase returns a node that has nothing but copies of the given directories.
 func withEmptyDatabase(t *testing.T, id string, dirs map[string]string) shop {
-	n := agenttest.New(t, "a", "a:7440")
+	n := agenttest.New(t)
 	for name, from := range dirs {
 		n.Must(os.CopyFS(filepath.Join(n.StateDir, name), os.DirFS(from)))
 	}

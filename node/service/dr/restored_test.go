@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/offsite"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
@@ -122,9 +121,9 @@ func TestPartnerThatWouldNotAskGetsNoReplica(t *testing.T) {
 		s.Must(s.Guests.NoteRestored(s.id, s.id, true))
 		s.Must(s.Guests.CheckPartner(s.id, "b"))
 
-		older := agenttest.CurrentPeerInfo()
+		older := n.PeerInfo()
 		older.SpecFields = nil
-		s.SyncFromPeer(cluster.SyncMessage{Node: older})
+		s.SetPeerInfo(older)
 		s.WantRefusal(s.Guests.CheckPartner(s.id, "b"), api.Unsafe, "upgrade vmctl there")
 
 		s.Must(s.dr.ConfirmNotPromoted(t.Context(), "till"))

@@ -72,13 +72,14 @@ type Service struct {
 func New(lifetime context.Context, base service.Base, db *store.DB, deps Deps) *Service {
 	return &Service{
 		Base: base, Deps: deps, lifetime: lifetime, changed: make(chan struct{}, 1),
-		fit:      snapshots.NewFitChecker(base, deps.Pools, deps.Hardware, deps.Capacity),
-		sites:    records.NewUserSettings[records.DRSite](db, records.KindDRSite, base.Peers),
-		sources:  records.NewUserSettings[records.DRSource](db, records.KindDRSource, base.Peers),
-		enabled:  records.NewUserSettings[records.DRGuest](db, records.KindDRGuest, base.Peers),
-		claims:   records.NewSharedSettings[offsite.Claim](db, records.KindDRClaim, base.Peers.TriggerSync),
-		doubts:   records.NewSharedSettings[doubt](db, records.KindDRDoubt, base.Peers.TriggerSync),
-		progress: records.NewSharedSettings[progress](db, records.KindDRProgress, base.Peers.TriggerSync),
+		clearances: clearances{boot: base.Boot},
+		fit:        snapshots.NewFitChecker(base, deps.Pools, deps.Hardware, deps.Capacity),
+		sites:      records.NewUserSettings[records.DRSite](db, records.KindDRSite, base.Peers),
+		sources:    records.NewUserSettings[records.DRSource](db, records.KindDRSource, base.Peers),
+		enabled:    records.NewUserSettings[records.DRGuest](db, records.KindDRGuest, base.Peers),
+		claims:     records.NewSharedSettings[offsite.Claim](db, records.KindDRClaim, base.Peers.TriggerSync),
+		doubts:     records.NewSharedSettings[doubt](db, records.KindDRDoubt, base.Peers.TriggerSync),
+		progress:   records.NewSharedSettings[progress](db, records.KindDRProgress, base.Peers.TriggerSync),
 	}
 }
 

@@ -238,9 +238,9 @@ func TestDamagedRecordDoesNotStopPrunes(t *testing.T) {
 
 // confirmAfter tries the gate after the peer has advertised its guests.
 func (s shop) confirmAfter(running, waiting []string) error {
-	info := agenttest.CurrentPeerInfo()
+	info := s.PeerInfo()
 	info.RunningReplicated, info.WaitingReplicated = running, waiting
-	s.SyncFromPeer(cluster.SyncMessage{Node: info})
+	s.SetPeerInfo(info)
 	all, err := s.dr.standings()
 	s.Must(err)
 	s.dr.observeRunning(all)
@@ -300,6 +300,7 @@ func TestPartnerMissesTheOtherSitesEnabling(t *testing.T) {
 		s := newShop(n)
 		s.id = n.MustCreate(agenttest.Spec("db", specs.ProtectRestart))
 		g := s.Guests.Get(s.id)
+		n.Site.Refuse(cluster.ConnPurposeRecordSync)
 		s.holdForLeeds(0)
 		s.Must(g.EnableFailoverToReplica(t.Context(), n.Core))
 		defer task.Start(t.Context(), s.dr.workerOf(s.id).followClaim)()

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/guests"
@@ -57,9 +56,9 @@ func TestRollbackIsAnnounced(t *testing.T) {
 
 func TestNoGenerationIDBesideAnEarlierRelease(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		info := agenttest.CurrentPeerInfo()
+		info := n.PeerInfo()
 		info.SpecFields = slices.DeleteFunc(slices.Clone(info.SpecFields), func(field string) bool { return field == "generation_id" })
-		n.SyncFromPeer(cluster.SyncMessage{Node: info})
+		n.SetPeerInfo(info)
 
 		v, err := n.Creator.Create(t.Context(), windowsSpec("office", specs.ProtectRestart), false)
 		n.Must(err)

@@ -57,7 +57,7 @@ func TestProtectionReachesPeer(t *testing.T) {
 		for _, level := range []string{specs.ProtectRestart, specs.ProtectNone} {
 			n.Must(n.Set("web", "protection: {level: "+level+"}", false))
 			shown := n.Show("web").Protection.Level
-			if _, record := n.Peer.Status(id); shown != level || record.Level != ha.ProtectionLevel(level) {
+			if _, record := n.Peer.LeaseRecord(id); shown != level || record.Level != ha.ProtectionLevel(level) {
 				t.Errorf("set %s: the user sees %s, and the peer has %s", level, shown, record.Level)
 			}
 		}
@@ -78,9 +78,9 @@ func TestProtectionNeedsFailoverCapacity(t *testing.T) {
 func TestPreviewRefusesWhatThePeerLacks(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		n.MustCreate(agenttest.Spec("till", specs.ProtectResume))
-		older := agenttest.CurrentPeerInfo()
+		older := n.PeerInfo()
 		older.SpecFields = slices.DeleteFunc(slices.Clone(older.SpecFields), func(field string) bool { return field == "labels" })
-		n.SyncFromPeer(cluster.SyncMessage{Node: older})
+		n.SetPeerInfo(older)
 		n.Must(errorOf(n.Creator.Preview(t.Context(), "till", []byte("{}"))))
 		n.WantRefusal(errorOf(n.Creator.Preview(t.Context(), "till", []byte("labels: {a: b}"))), api.Usage, "does not know labels")
 		spec := []byte("name: new\nlabels: {a: b}\nprotection: {level: resume}")
@@ -99,11 +99,11 @@ func TestPreviewReportsWhatBlocksAStart(t *testing.T) {
 		if why := blocker(); why != "" {
 			t.Errorf("on a healthy host: %q", why)
 		}
-		n.MissingPrerequisite = errors.New("no such bridge")
+		n.SetMissingPrerequisite(errors.New("no such bridge"))
 		if why := blocker(); !strings.Contains(why, "no such bridge") {
 			t.Errorf("without a prerequisite: %q", why)
 		}
-		n.MissingPrerequisite = nil
+		n.SetMissingPrerequisite(nil)
 		n.Must(n.Self.Update(func(r *cluster.LocalNodeRecord) { r.Maintenance = true }))
 		if why := blocker(); !strings.Contains(why, "maintenance off") {
 			t.Errorf("in maintenance: %q", why)

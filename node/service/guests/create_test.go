@@ -76,9 +76,9 @@ func TestCreateKeepsFailoverCapacity(t *testing.T) {
 // free space.
 func TestCreateConsidersPeer(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		info := agenttest.CurrentPeerInfo()
+		info := n.PeerInfo()
 		info.BuffersOutput, info.FreeDiskBytes = false, 1<<20
-		n.SyncFromPeer(cluster.SyncMessage{Node: info})
+		n.SetPeerInfo(info)
 		n.WantRefusal(createGuest(n, agenttest.Spec("web", specs.ProtectFT), false), api.Conflict, "ft")
 		for _, level := range []string{specs.ProtectRestart, specs.ProtectNone} {
 			spec := agenttest.Spec("web-"+level, level)

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
@@ -44,9 +43,9 @@ func TestFailedCreationIsUndoneDespiteItsLock(t *testing.T) {
 
 func TestLockBesideAnEarlierRelease(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		info := agenttest.CurrentPeerInfo()
+		info := n.PeerInfo()
 		info.SpecFields = slices.DeleteFunc(slices.Clone(info.SpecFields), func(field string) bool { return field == specs.FieldLocked })
-		n.SyncFromPeer(cluster.SyncMessage{Node: info})
+		n.SetPeerInfo(info)
 
 		spec := agenttest.Spec("web", specs.ProtectRestart)
 		spec.Locked = true
@@ -70,6 +69,8 @@ func TestRefusedRemovalLeavesTheLastReplica(t *testing.T) {
 		spec := agenttest.Spec("web", specs.ProtectRestart)
 		spec.Locked = true
 		g := n.Guests.Get(n.AddPeerGuest(spec))
+		n.LosePeer()
+		n.ForgetReplica(g.ID)
 
 		record := g.State().Record()
 		record.Version++

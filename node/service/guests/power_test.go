@@ -68,7 +68,7 @@ func TestFailedStartIsUndone(t *testing.T) {
 		n.QEMU.OnLaunch = func() error { return errors.New("no such device") }
 		n.WantRefusal(n.Do("web", api.Start), api.Failed, "no such device")
 		wantStopped(n, "web")
-		if alarms := n.Events.ActiveAlarmKinds(); len(alarms) != 0 {
+		if alarms := n.ActiveAlarmKinds(); len(alarms) != 0 {
 			t.Errorf("the alarms %q remain", alarms)
 		}
 		n.QEMU.OnLaunch = nil
@@ -136,11 +136,11 @@ func TestPeerLearnsOfStopFirst(t *testing.T) {
 		// A heartbeat tells the peer of the start.
 		n.Core.Submit(ha.PeerLink{Up: true})
 		synctest.Wait()
-		if _, record := n.Peer.Status(id); !record.Run {
+		if _, record := n.Peer.LeaseRecord(id); !record.Run {
 			t.Fatal("the peer's record does not have Run set after the start")
 		}
 		n.QEMU.OnPowerButton = func() bool {
-			if _, record := n.Peer.Status(id); record.Run {
+			if _, record := n.Peer.LeaseRecord(id); record.Run {
 				t.Error("the guest was shut down before the peer recorded the stop")
 			}
 			return true
@@ -194,9 +194,10 @@ func TestStartWithoutLeaseNeedsPromotion(t *testing.T) {
 // TestPromoteRefusals checks that a guest is not taken from a peer that may still run it.
 func TestPromoteRefusals(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		n.AddPeerGuest(agenttest.Spec("db", specs.ProtectRestart))
+		id := n.AddPeerGuest(agenttest.Spec("db", specs.ProtectRestart))
 		n.WantRefusal(errorOf(n.Power.Promote(t.Context(), "db", true)), api.Unsafe, "b is alive")
 		n.LosePeer()
+		n.ForgetReplica(id)
 		n.WantRefusal(errorOf(n.Power.Promote(t.Context(), "db", false)), api.Unsafe, "ha promote db --confirm-peer-off")
 		n.WantRefusal(errorOf(n.Power.Promote(t.Context(), "db", true)), api.Conflict, "has no replica")
 		if v := n.Show("db"); v.Owner != "b" || v.Epoch != 1 {

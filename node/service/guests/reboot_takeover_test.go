@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"vmctl/ha"
 	"vmctl/node/cluster"
 	"vmctl/node/operation"
 	"vmctl/node/records"
@@ -19,8 +18,15 @@ import (
 func TestPartnerAsksForAGuestThatWasRebooting(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		for _, name := range []string{"rebooting", "stopped", "left", "cancelled", "rebooting-stale"} {
-			id := n.AddPeerGuest(agenttest.Spec(name, specs.ProtectRestart))
-			record := records.Guest{Spec: n.Guests.Get(id).Spec(), Epoch: 1, Version: 2, Run: name == "rebooting-stale"}
+			n.Must(errorOf(n.Peer.Creator.Create(t.Context(), agenttest.Spec(name, specs.ProtectRestart), true)))
+		}
+		time.Sleep(time.Second)
+		n.LosePeer()
+
+		for _, g := range n.Guests.List() {
+			id, name := g.ID, g.Name()
+			n.ForgetReplica(id)
+			record := records.Guest{Spec: g.Spec(), Epoch: 1, Version: g.State().Record().Version + 1, Run: name == "rebooting-stale"}
 			if name != "stopped" {
 				record.Operations = operation.List{{ID: name, Kind: operation.Reboot, Node: "b", Committed: name != "cancelled"}}
 			}
@@ -28,11 +34,9 @@ func TestPartnerAsksForAGuestThatWasRebooting(t *testing.T) {
 				record.Spec.Recovery.Action = specs.RecoverLeaveStopped
 			}
 
-			n.Peer.Step(ha.SetRun{Guest: ha.GuestID(id)})
-			n.SyncFromPeer(cluster.SyncMessage{Node: agenttest.CurrentPeerInfo(), Guests: map[string]records.Guest{id: record}})
+			n.MergeFromPeer(cluster.SyncMessage{Guests: map[string]records.Guest{id: record}})
 		}
 
-		n.LosePeer()
 		defer task.Start(t.Context(), func(ctx context.Context) { n.Power.Autostart(ctx, "boot") })()
 		time.Sleep(8 * time.Second)
 

@@ -219,9 +219,9 @@ func (a *Adopter) configure(ctx context.Context, change func(*ha.ClusterConfig))
 
 // NewRegistry returns the node's client and member of etcd, which is idle until the cluster grows. program is the
 // path of this binary.
-func NewRegistry(base service.Base, program string, adopter *Adopter) *registry.Registry {
+func NewRegistry(base service.Base, etcd registry.Etcd, adopter *Adopter) *registry.Registry {
 	return &registry.Registry{
-		Node: base.Node, Dir: filepath.Join(base.StateDir, "etcd"), Command: []string{program, "etcd"}, Log: base.Log,
+		Node: base.Node, Dir: filepath.Join(base.StateDir, "etcd"), Etcd: etcd, Log: base.Log,
 		Cluster: base.Peers.Members, Adopt: adopter.AdoptRoster, Silence: base.Peers.Absence,
 	}
 }

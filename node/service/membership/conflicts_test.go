@@ -43,9 +43,12 @@ func wantAlarm(n *agenttest.Agent, kind string, parts ...string) {
 func TestTwinNamesRaiseAnAlarm(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		defer task.Start(t.Context(), (&membership.Conflicts{Base: n.Base}).Run)()
-		ours := n.MustCreate(agenttest.Spec("till", specs.ProtectNone))
-		wantAlarm(n, "name-conflict")
-		theirs := n.AddPeerGuest(agenttest.Spec("till", specs.ProtectNone))
+		var ours, theirs string
+		n.WhileApart(func() {
+			ours = n.MustCreate(agenttest.Spec("till", specs.ProtectNone))
+			wantAlarm(n, "name-conflict")
+			theirs = n.Peer.MustCreate(agenttest.Spec("till", specs.ProtectNone))
+		})
 		wantAlarm(n, "name-conflict", ours+" on node a", theirs+" on node b", "vmctl vm rename")
 		n.Must(errorOf(n.Editor.Rename(t.Context(), ours, "door")))
 		wantAlarm(n, "name-conflict")
@@ -63,7 +66,7 @@ func TestResolveSettingConflict(t *testing.T) {
 			value, err := msgpack.Marshal(device(location))
 			n.Must(err)
 			setting := records.Setting{}.Next(records.Author{Node: "b", Writer: "b"}, value, time.Now().AddDate(9, 0, 0))
-			n.SyncFromPeer(cluster.SyncMessage{Node: agenttest.CurrentPeerInfo(), Settings: map[string]records.Setting{"device/" + name: setting}})
+			n.MergeFromPeer(cluster.SyncMessage{Settings: map[string]records.Setting{"device/" + name: setting}})
 		}
 		resolve := func(setting, keep string) error {
 			return errorOf(conflicts.Resolve(t.Context(), api.Resolution{Setting: setting, Keep: keep}))

@@ -3,7 +3,6 @@ package membership_test
 import (
 	"context"
 	"crypto/x509"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -24,6 +23,7 @@ import (
 	"vmctl/node/transport"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/boottime"
 	"vmctl/vm/specs"
 )
 
@@ -55,12 +55,10 @@ func TestInitOnce(t *testing.T) {
 }
 
 // TestJoin checks what a join changes on both nodes, and that a refused join changes nothing.
-func TestJoin(t *testing.T) {
-	listener := listenLoopback(t)
-	addr := listener.Addr().String()
-	a := agenttest.New(t, "a", addr)
-	gate := transport.NodeAuthorizer{Identity: a.Peers.Members.Identity, CheckMember: a.Peers.Members.CheckIsMember}
-	serveOn(t, listener, gate, transport.PurposeJoin, a.Membership.ServeJoin)
+func TestJoin(t *testing.T) { agenttest.WithNode(t, testJoin) }
+
+func testJoin(t *testing.T, a *agenttest.Agent) {
+	addr := a.Addr()
 	created, err := a.Membership.Init(t.Context(), "shop")
 	a.Must(err)
 	newToken := func() string {
@@ -69,57 +67,53 @@ func TestJoin(t *testing.T) {
 		return token.Token
 	}
 	first, second := newToken(), newToken()
-	var firstBoot uint64
 
-	synctest.Test(t, func(t *testing.T) {
-		b := agenttest.New(t, "b", "b:7440")
-		b.Must(b.DB.Update(func(tx *store.Tx) error {
-			return errorOf(records.SharedSettings.Put(tx, "user/eve", records.Setting{Value: []byte{1}}))
-		}))
-		joined, err := b.Membership.Join(t.Context(), addr, first)
-		b.Must(err)
-		if joined.ID != created.ID || len(joined.Members) != 2 {
-			t.Errorf("b joined %+v, want cluster %s with two members", joined, created.ID)
-		}
-		status := b.LeaseStatus()
-		if firstBoot = status.AgentStartCount; status.Cluster.Nodes != [2]ha.NodeID{"a", "b"} {
-			t.Errorf("the lease core of b has the nodes %v", status.Cluster.Nodes)
-		}
-		if b.DB.View(func(tx *store.Tx) error { return errorOf(records.SharedSettings.Get(tx, "user/eve")) }) == nil {
-			t.Error("an account of the joining node was added to the cluster")
-		}
-		if !strings.Contains(strings.Join(b.Logged("cluster-joined"), " "), "user/eve") {
-			t.Error("the discarded user is not reported")
-		}
-	})
+	b := a.Site.AddHost("b")
+	b.Must(b.DB.Update(func(tx *store.Tx) error {
+		return errorOf(records.SharedSettings.Put(tx, "user/eve", records.Setting{Value: []byte{1}}))
+	}))
+	joined, err := b.Membership.Join(t.Context(), addr, first)
+	b.Must(err)
+	if joined.ID != created.ID || len(joined.Members) != 2 {
+		t.Errorf("b joined %+v, want cluster %s with two members", joined, created.ID)
+	}
+	status := b.LeaseStatus()
+	firstBoot := status.AgentStartCount
+	if status.Cluster.Nodes != [2]ha.NodeID{"a", "b"} {
+		t.Errorf("the lease core of b has the nodes %v", status.Cluster.Nodes)
+	}
+	if b.DB.View(func(tx *store.Tx) error { return errorOf(records.SharedSettings.Get(tx, "user/eve")) }) == nil {
+		t.Error("an account of the joining node was added to the cluster")
+	}
+	if !strings.Contains(strings.Join(b.Logged("cluster-joined"), " "), "user/eve") {
+		t.Error("the discarded user is not reported")
+	}
 	if nodes := a.LeaseStatus().Cluster.Nodes; nodes != [2]ha.NodeID{"a", "b"} {
 		t.Errorf("the lease core of a has the nodes %v", nodes)
 	}
 
-	synctest.Test(t, func(t *testing.T) {
-		c := agenttest.New(t, "c", "c:7440")
-		c.WantRefusal(errorOf(c.Membership.Join(t.Context(), addr, second)), api.Conflict, "two nodes")
-		c.WantRefusal(errorOf(c.Membership.Join(t.Context(), addr, second)), api.Conflict, "If c replaces b")
+	c := a.Site.AddHost("c")
+	c.WantRefusal(errorOf(c.Membership.Join(t.Context(), addr, second)), api.Conflict, "two nodes")
+	c.WantRefusal(errorOf(c.Membership.Join(t.Context(), addr, second)), api.Conflict, "If c replaces b")
 
-		replacement := agenttest.New(t, "b", "b:7440")
-		c.WantRefusal(errorOf(replacement.Membership.Join(t.Context(), addr, first)), api.Unsafe, "used already")
-		if c.Peers.Members.Identity() != nil || replacement.Peers.Members.Identity() != nil {
-			t.Fatal("a refused node is a member")
-		}
-		c.Must(errorOf(replacement.Membership.Join(t.Context(), addr, second)))
-		// The first host may have restarted its agent many times, and the peer and the witness
-		// ignore a node whose boot count has gone down.
-		if boot := replacement.LeaseStatus().AgentStartCount; boot < firstBoot+1e9 {
-			t.Errorf("the replacement has incarnation %d, and the first host began with %d", boot, firstBoot)
-		}
-	})
+	replacement := a.Site.ReplaceHost("b")
+	c.WantRefusal(errorOf(replacement.Membership.Join(t.Context(), addr, first)), api.Unsafe, "used already")
+	if c.Peers.Members.Identity() != nil || replacement.Peers.Members.Identity() != nil {
+		t.Fatal("a refused node is a member")
+	}
+	c.Must(errorOf(replacement.Membership.Join(t.Context(), addr, second)))
+	// The first host may have restarted its agent many times, and the peer and the witness
+	// ignore a node whose boot count has gone down.
+	if boot := replacement.LeaseStatus().AgentStartCount; boot < firstBoot+1e9 {
+		t.Errorf("the replacement has incarnation %d, and the first host began with %d", boot, firstBoot)
+	}
 }
 
 // TestJoinWaitsForTheLeaseCore covers a heartbeat that arrives before the lease core knows the peer's name. The failure
 // detector counts it, but the core drops it, and the reply to the join shows what the core has heard.
 func TestJoinWaitsForTheLeaseCore(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		hearsEverybody := lease.NewDriver(n.DB, n.Log, func(string) time.Time { return time.Now() })
+		hearsEverybody := lease.NewDriver(n.DB, boottime.Boot{}, n.Log, func(string) time.Time { return time.Now() })
 		base := n.Base
 		base.Peers = cluster.NewPeers(n.Peers.Syncer, n.Peers.Presence, hearsEverybody, nil)
 		waits := func() bool {
@@ -142,7 +136,8 @@ func TestReplacedPeerStartsAfresh(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		id := n.MustCreate(agenttest.Spec("web", specs.ProtectRestart))
 		n.Must(n.Guests.Get(id).EnableFailoverToReplica(t.Context(), n.Core))
-		n.SyncFromPeer(cluster.SyncMessage{Node: agenttest.CurrentPeerInfo(), State: cluster.NodeAdminState{Version: 7, Maintenance: true}})
+		n.LosePeer()
+		n.MergeFromPeer(cluster.SyncMessage{State: cluster.NodeAdminState{Version: 7, Maintenance: true}})
 		if n.LeaseStatus().Guests[0].Outdated || n.Peers.CheckAcceptsGuests("b") == nil {
 			t.Fatal("the old host must have a replica and be in maintenance")
 		}
@@ -189,7 +184,7 @@ func TestLeaveWithoutPeer(t *testing.T) {
 		own := n.MustRun(agenttest.Spec("web", specs.ProtectNone))
 		n.AddPeerGuest(agenttest.Spec("db", specs.ProtectNone))
 		n.Must(errorOf(n.Tiebreaker.SetMode(t.Context(), api.ModeChange{Mode: "bias", Bias: "b"})))
-		n.SyncFromPeer(cluster.SyncMessage{Node: agenttest.CurrentPeerInfo(), State: cluster.NodeAdminState{Version: 1, Down: true}})
+		n.MergeFromPeer(cluster.SyncMessage{State: cluster.NodeAdminState{Version: 1, Down: true}})
 		n.LosePeer()
 		before := n.LeaseStatus()
 
@@ -207,7 +202,7 @@ func TestLeaveWithoutPeer(t *testing.T) {
 		if len(after.Guests) != 1 || after.Guests[0].Guest != ha.GuestID(own) {
 			t.Errorf("the lease core has the guests %+v, want only the node's own", after.Guests)
 		}
-		if alarms := n.Events.ActiveAlarmKinds(); len(alarms) != 0 {
+		if alarms := n.ActiveAlarmKinds(); len(alarms) != 0 {
 			t.Errorf("the alarms %q remain", alarms)
 		}
 		n.Must(errorOf(n.Membership.Init(t.Context(), "next")))
@@ -224,24 +219,6 @@ func TestLeaveLabelsOtherGuestsFirst(t *testing.T) {
 			t.Errorf("the node has left without the label (error: %v)", err)
 		}
 	})
-}
-
-// listenLoopback opens a port for serveOn. Both functions must be called outside a synctest bubble,
-// because a goroutine that waits for a connection would stop the bubble's clock.
-func listenLoopback(t *testing.T) net.Listener {
-	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	return listener
-}
-
-func serveOn(t *testing.T, listener net.Listener, gate transport.ConnAuthorizer, purpose string, handler transport.ConnHandler) {
-	server := &transport.Server{
-		Self: "server", Authorizer: gate, Handlers: map[string]transport.ConnHandler{purpose: handler}, Log: slog.New(slog.DiscardHandler),
-	}
-	t.Cleanup(task.Start(t.Context(), func(ctx context.Context) { _ = server.Serve(ctx, listener) }))
 }
 
 // errorOf discards the result of a command.

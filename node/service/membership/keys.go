@@ -82,7 +82,7 @@ func (s *Service) prepareOverride(tokenText string) (func(context.Context) error
 		return nil, api.Errorf(api.Usage, "the token is not from a witness of this cluster")
 	}
 	return func(ctx context.Context) error {
-		if _, err := cmp.Or(s.Peers.Members.Identity(), id).EnrolWithWitness(ctx, witness.Addr, token); err != nil {
+		if _, err := cmp.Or(s.Peers.Members.Identity(), id).EnrolWithWitness(ctx, s.Peers.Members.Network(), witness.Addr, token); err != nil {
 			return cluster.ConnectErrorWithHint(err, "Repeat the command when the witness answers.", "Check the witness's address in `vmctl cluster status`.")
 		}
 		return s.sendPins(ctx, witness.ID)

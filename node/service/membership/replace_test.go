@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/membership"
@@ -18,12 +17,12 @@ func TestReusedNameKeepsOlderHostsOut(t *testing.T) {
 		n.Must(n.Peers.Members.AdoptRoster(&records.Roster{
 			Generation: 1, Version: 1, Shrunk: true, Members: []records.RosterMember{{Name: "a"}, {Name: "b"}}, Installations: map[string]uint64{"c": 2},
 		}))
-		info := agenttest.CurrentPeerInfo()
-		if n.SyncFromPeer(cluster.SyncMessage{Node: info}); n.Reporter.GrowBlocker() != "" {
+		info := n.PeerInfo()
+		if n.SetPeerInfo(info); n.Reporter.GrowBlocker() != "" {
 			t.Errorf("a pair of this release cannot grow: %s", n.Reporter.GrowBlocker())
 		}
 		info.MergesSettings = false
-		if n.SyncFromPeer(cluster.SyncMessage{Node: info}); !strings.Contains(n.Reporter.GrowBlocker(), "upgrade") {
+		if n.SetPeerInfo(info); !strings.Contains(n.Reporter.GrowBlocker(), "upgrade") {
 			t.Errorf("the obstacle to growing is %q", n.Reporter.GrowBlocker())
 		}
 		n.WantRefusal(membership.CheckMayJoin(n.Membership, t.Context(), transport.JoinRequest{Node: "d", Seats: true}), api.Conflict, "upgrade")

@@ -195,7 +195,7 @@ func (r *Reporter) describeGrown(out *api.Cluster, roster *records.Roster) {
 	}
 }
 
-// Advertise adds the state of the membership to the node's info, and what the other nodes of a grown cluster need to place their guests.
+// Advertise adds the state of the membership to the node's info.
 func (r *Reporter) Advertise(info *cluster.NodeInfo) {
 	info.Seats, info.MergesSettings, info.GrowBlocker, info.Labels = true, true, r.GrowBlocker(), r.labels
 	info.ConfigGeneration = r.ConfigGeneration(context.Background())
@@ -203,9 +203,16 @@ func (r *Reporter) Advertise(info *cluster.NodeInfo) {
 	if id == nil || !r.Peers.Members.IsGrown() {
 		return
 	}
+	info.EndedSeats, info.Votes = r.thirdVotes.EndedSeats(), r.votes.SeatCount(id.Cluster)
+}
+
+// AdvertiseHardware adds what the other nodes of a grown cluster need to place their guests.
+func (r *Reporter) AdvertiseHardware(info *cluster.NodeInfo) {
+	if r.Peers.Members.Identity() == nil || !r.Peers.Members.IsGrown() {
+		return
+	}
 	info.Bridges, _ = network.Bridges()
 	info.Load = r.cpuLoad.busyFraction()
-	info.EndedSeats, info.Votes = r.thirdVotes.EndedSeats(), r.votes.SeatCount(id.Cluster)
 }
 
 // cpuLoadWindow is the shortest time over which the host's load is averaged.

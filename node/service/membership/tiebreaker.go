@@ -225,7 +225,7 @@ func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) 
 	if err := t.Peers.CheckSettingsWritable(ctx); err != nil { // the enrolment uses the token up
 		return api.Witness{}, service.Prefixed("add a witness", err)
 	}
-	reply, err := id.EnrolWithWitness(ctx, addr, token)
+	reply, err := id.EnrolWithWitness(ctx, t.Peers.Members.Network(), addr, token)
 	if err != nil {
 		return api.Witness{}, cluster.ConnectErrorWithHint(err,
 			"Check that the witness runs there (`systemctl status vmctl-witness`) and that the port is open.",

@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
 )
@@ -18,9 +17,10 @@ func TestMigrationWarnsOfALostLock(t *testing.T) {
 			spec.Locked = true
 			n.MustCreate(spec)
 
-			info := agenttest.CurrentPeerInfo()
+			info := n.PeerInfo()
 			info.SpecFields = slices.DeleteFunc(slices.Clone(info.SpecFields), func(field string) bool { return isOlder && field == specs.FieldLocked })
-			n.SyncFromPeer(cluster.SyncMessage{Node: info})
+			n.SetPeerInfo(info)
+			n.Site.Inject(agenttest.AgentKill, "b")
 
 			m := NewMigrator(n.Base, n.Core, nil, n.Capacity, n.Storage, nil, n.Topology, nil)
 			for _, dryRun := range []bool{true, false} {

@@ -105,7 +105,12 @@ func TestShutdownOutlivesItsCoordinator(t *testing.T) {
 				}
 			}
 
-			n.Peers.Monitor.SetAdminState(cluster.NodeAdminState{Node: "b", Version: 1, Down: true})
+			setPeerDown := func(isDown bool) {
+				n.Must(n.Peer.Self.Update(func(r *cluster.LocalNodeRecord) { r.Down = isDown }))
+				n.SyncFromPeer()
+			}
+
+			setPeerDown(true)
 			_, err := d.TakeShutdownStep(t.Context(), api.ShutdownStepRequest{Step: api.StepHold, Coordinator: "b"})
 			n.Must(err)
 			if stops() {
@@ -113,7 +118,7 @@ func TestShutdownOutlivesItsCoordinator(t *testing.T) {
 			}
 
 			if restarts {
-				n.Peers.Monitor.SetAdminState(cluster.NodeAdminState{Node: "b", Version: 2})
+				setPeerDown(false)
 			} else {
 				n.LosePeer()
 			}

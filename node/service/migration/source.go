@@ -16,7 +16,6 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/vm"
-	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 )
 
@@ -31,7 +30,7 @@ func (j *migrationJob) DescribeStateAfterAbort() (text, hint string) {
 	_ = g.WaitForExitHandling(ctx)
 	now, name := g.State(), g.Name()
 	hint = fmt.Sprintf("%s continues by itself as soon as node %s or the third vote answers. See `vmctl ha why %[1]s`.", name, j.status.To)
-	switch left := float64(now.LeaseDeadline()-boottime.NowNS()) / 1e9; {
+	switch left := float64(now.LeaseDeadline()-g.Boot.NowNS()) / 1e9; {
 	case !now.IsRunning() && now.ShouldRun() && now.FailureReason() != "":
 		return "; " + now.FailureReason(), ""
 	case !now.IsRunning():

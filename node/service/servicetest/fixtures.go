@@ -18,6 +18,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/state/statetest"
 	"vmctl/store"
+	"vmctl/vm/boottime"
 	"vmctl/vm/specs"
 )
 
@@ -30,7 +31,7 @@ func PairBase(t *testing.T, events *eventstest.Fixture) (service.Base, *lease.Dr
 		t.Fatal(err)
 	}
 	presence, guests := cluster.NewPresence("a"), guest.NewManager(guest.NodeDeps{})
-	core, monitor := lease.NewDriver(db, log, presence.LastSeen), cluster.NewPeerMonitor(db, events.Journal, events.Alarms, log)
+	core, monitor := lease.NewDriver(db, boottime.Boot{}, log, presence.LastSeen), cluster.NewPeerMonitor(db, events.Journal, events.Alarms, log)
 	syncer := cluster.NewRecordSyncer(db, self, clustertest.Pair(t, db), monitor, core, nil, log)
 	peers := cluster.NewPeers(syncer, presence, core, guests.SeatPartner)
 	return service.Base{Node: "a", Self: self, Guests: guests, Peers: peers, Journal: events.Journal, Alarms: events.Alarms, Log: log}, core

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
@@ -31,7 +30,7 @@ func TestFitCountsTheMemoryOfAllGuests(t *testing.T) {
 
 func TestFitCountsTheSpaceOfEveryPool(t *testing.T) {
 	needtest.Programs(t, "qemu-img")
-	n := agenttest.New(t, "a", "a:7440")
+	n := agenttest.New(t)
 	n.InstallQEMUImg()
 	dir := t.TempDir()
 	pools, err := pool.Open(n.DB, n.Node, n.StateDir, func(string) {})
@@ -89,9 +88,9 @@ func TestFitCountsForwardedPorts(t *testing.T) {
 
 func TestFitCountsTheSpaceOfReplicas(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		info := agenttest.CurrentPeerInfo()
+		info := n.PeerInfo()
 		info.Pools = pool.Statuses{{Name: specs.LocalPool, Default: true, Free: 3 << 20, Total: 1 << 30}}
-		n.SyncFromPeer(cluster.SyncMessage{Node: info})
+		n.SetPeerInfo(info)
 
 		fit := NewFitChecker(n.Base, nil, n.Hardware, n.Capacity)
 		var db Arrival

@@ -11,8 +11,6 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/snapshot"
-	"vmctl/vm"
-	"vmctl/vm/boottime"
 )
 
 // maintenanceInterval is the time between two rounds of snapshot maintenance.
@@ -85,7 +83,7 @@ func (s *Stores) measureAges(list []storedSnapshot) error {
 	for _, snap := range list {
 		snapshots = append(snapshots, snap.Record)
 	}
-	now, before := clockReading{vm.HostBootID(), time.Duration(boottime.NowNS()), time.Now().Round(0)}, s.ages.Ages
+	now, before := clockReading{s.Boot.ID(), s.Boot.Uptime(), time.Now().Round(0)}, s.ages.Ages
 	s.ages = s.ages.advance(now, snapshots)
 	sameSnapshots := maps.EqualFunc(before, s.ages.Ages, func(_, _ time.Duration) bool { return true })
 	if sameSnapshots && now.Wall.Sub(s.agesSaved).Abs() < agesSaveInterval {

@@ -8,11 +8,11 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
-	"vmctl/node/fence"
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/service"
 	"vmctl/node/service/hardware"
+	"vmctl/node/service/membership"
 	"vmctl/node/service/storage"
 	"vmctl/node/service/uplinks"
 )
@@ -30,7 +30,7 @@ type Host struct {
 	listener *cluster.Listener
 	console  Console
 	notifier *events.Notifier
-	watchdog *fence.Watchdog
+	watchdog membership.Watchdog
 	hardware *hardware.Service
 	storage  *storage.Service
 	uplinks  *uplinks.Advisor
@@ -39,7 +39,7 @@ type Host struct {
 }
 
 // NewHost returns a Host.
-func NewHost(base service.Base, version string, listener *cluster.Listener, console Console, notifier *events.Notifier, watchdog *fence.Watchdog,
+func NewHost(base service.Base, version string, listener *cluster.Listener, console Console, notifier *events.Notifier, watchdog membership.Watchdog,
 	hardware *hardware.Service, storage *storage.Service, uplinks *uplinks.Advisor,
 ) *Host {
 	return &Host{

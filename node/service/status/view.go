@@ -23,7 +23,6 @@ import (
 	"vmctl/node/service/uplinks"
 	"vmctl/node/state"
 	"vmctl/vm"
-	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
 	"vmctl/vm/qga"
@@ -195,7 +194,7 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 	if now.LeaseDeadline() != 0 {
 		v.Lease = &api.Lease{Required: now.LeaseDeadline() != guard.NoLeaseDeadline}
 		if v.Lease.Required {
-			v.Lease.RemainingSeconds = float64(now.LeaseDeadline()-boottime.NowNS()) / 1e9
+			v.Lease.RemainingSeconds = float64(now.LeaseDeadline()-g.Boot.NowNS()) / 1e9
 		}
 	}
 	if now.IsRunning() {

@@ -3,6 +3,7 @@ package topology_test
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/records"
@@ -58,7 +59,6 @@ func TestPairMigratesToItsPresentPeer(t *testing.T) {
 	})
 }
 
-// TestDrainNeedsThePeer relies on the fixture's peer, which answers no sync.
 func TestDrainNeedsThePeer(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
 		if err := n.Topology.Current().CheckDrainable(t.Context()); err == nil || !strings.Contains(err.Error(), "has no peer") {
@@ -66,6 +66,7 @@ func TestDrainNeedsThePeer(t *testing.T) {
 		}
 	})
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		n.Site.Inject(agenttest.AgentKill, "b")
 		if err := n.Topology.Current().CheckDrainable(t.Context()); err == nil || !strings.Contains(err.Error(), "node b does not answer") {
 			t.Errorf("a pair: %v", err)
 		}
@@ -78,21 +79,32 @@ func TestOrphanOfAPair(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		g := n.Guests.Get(n.AddPeerGuest(agenttest.Spec("db", specs.ProtectNone)))
 		pair, orphan := n.Topology.Current(), topology.Orphan{Name: "db", Guest: g, Label: records.GuestMetadataFile{Epoch: 4}}
+		n.Site.CutLink("a", "b")
 		if _, err := pair.LastEpochOf(t.Context(), orphan); err == nil {
 			t.Error("the orphan has an epoch without the peer's answer")
 		}
-		n.Peer.SetReply("/v1/vms/"+g.ID, api.VM{Owner: "b", Epoch: 6})
+		n.Site.Heal()
+		time.Sleep(time.Second)
 		_, err := pair.LastEpochOf(t.Context(), orphan)
 		n.WantRefusal(err, api.Conflict, "belongs to node b")
 
-		n.Peer.SetReply("/v1/vms/"+g.ID, api.VM{Owner: "a", Epoch: 6})
-		for areOff, want := range map[bool]uint64{false: 6, true: 4} {
-			orphan.OthersAreOff = areOff
-			if epoch, err := pair.LastEpochOf(t.Context(), orphan); err != nil || epoch != want {
-				t.Errorf("peer off %t: epoch %d (%v), want %d", areOff, epoch, err, want)
+		n.Must(n.Peer.Do("db", api.Kill))
+		_, err = n.Peer.Client.Migrate(t.Context(), "db", api.MigrationOptions{To: "a"}, func(api.Migration) error { return nil })
+		n.Must(err)
+		for _, c := range []struct {
+			isPeerOff   bool
+			label, want uint64
+		}{{false, 1, 2}, {false, 4, 4}, {true, 1, 2}, {true, 4, 4}} {
+			orphan.OthersAreOff, orphan.Label.Epoch = c.isPeerOff, c.label
+			if c.isPeerOff {
+				n.Site.CutLink("a", "b")
+			}
+			if epoch, err := pair.LastEpochOf(t.Context(), orphan); err != nil || epoch != c.want {
+				t.Errorf("%+v: epoch %d (%v)", c, epoch, err)
 			}
 		}
-		n.Must(pair.ConfirmOwner(t.Context(), g, 6))
+		n.Site.Heal()
+		n.Must(pair.ConfirmOwner(t.Context(), g, 2))
 		n.WantRefusal(pair.ConfirmOwner(t.Context(), g, 8), api.Unreachable, "node b has not confirmed")
 	})
 }

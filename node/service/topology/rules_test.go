@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/topology"
 	"vmctl/vm/specs"
@@ -14,9 +13,9 @@ import (
 
 // labelPeer gives node b the label rack=1. Node a has none.
 func labelPeer(n *agenttest.Agent) {
-	info := agenttest.CurrentPeerInfo()
+	info := n.PeerInfo()
 	info.KeepsWrites, info.Labels = true, map[string]string{"rack": "1"}
-	n.SyncFromPeer(cluster.SyncMessage{Node: info})
+	n.SetPeerInfo(info)
 }
 
 func wantWarning(t *testing.T, warnings []string, text string) {

@@ -97,7 +97,7 @@ func TestImportKeepsSecureBootAndTPM(t *testing.T) {
 
 func TestImportWithoutSwtpmListsTheTPM(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
-		n.MissingPrerequisite = errors.New("install package swtpm")
+		n.SetMissingPrerequisite(errors.New("install package swtpm"))
 		files := map[string][]byte{"1.conf": []byte("memory: 64\ntpmstate0: local:tpm.raw,version=v2.0\n")}
 		work, err := importFiles(n, files, api.ImportOptions{Path: "1.conf", DryRun: true})
 		n.Must(err)

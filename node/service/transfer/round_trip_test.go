@@ -19,7 +19,7 @@ func TestExportKeepsOrReportsEveryField(t *testing.T) {
 	needtest.Programs(t, "qemu-img")
 	for _, spec := range snapshotstest.FilledSpecs() {
 		t.Run(spec.Name, func(t *testing.T) {
-			n := agenttest.New(t, "a", "a:7440")
+			n := agenttest.New(t)
 			source := snapshotstest.NewHost(t)
 			g := source.Guests.NewGuest(spec)
 			g.SetOwner("a", 1)

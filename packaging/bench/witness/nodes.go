@@ -224,7 +224,7 @@ func enrolPairs(ctx context.Context, n int, dir string) (pairs [][2]*transport.T
 		}
 		token, err := readToken(dir)
 		if err == nil {
-			_, err = a.EnrolWithWitness(ctx, listenAddr, token)
+			_, err = a.EnrolWithWitness(ctx, transport.TCP{}, listenAddr, token)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("enrol %s: %w", a.ClusterName, err)

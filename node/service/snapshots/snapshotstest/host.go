@@ -17,9 +17,11 @@ import (
 	"vmctl/node/lease"
 	"vmctl/node/service"
 	"vmctl/node/service/servicetest"
+	"vmctl/node/transport"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 	"vmctl/store"
+	"vmctl/vm/boottime"
 	"vmctl/vm/specs"
 )
 
@@ -34,7 +36,7 @@ type Host struct {
 
 // NewHost returns a standalone Host.
 func NewHost(t *testing.T) *Host {
-	return newHost(t, func(_ *testing.T, db *store.DB) *cluster.Members { return cluster.NewMembers(db, "a") })
+	return newHost(t, func(_ *testing.T, db *store.DB) *cluster.Members { return cluster.NewMembers(db, transport.TCP{}, "a") })
 }
 
 // NewPairedHost returns a Host in a cluster with node b, which has never answered.
@@ -50,7 +52,7 @@ func newHost(t *testing.T, newMembers func(*testing.T, *store.DB) *cluster.Membe
 	h.Self, err = cluster.RecordAgentStart(db, h.Node)
 	h.Must(err)
 	presence, monitor := cluster.NewPresence(h.Node), cluster.NewPeerMonitor(db, h.Journal, h.Alarms, log)
-	core := lease.NewDriver(db, log, presence.LastSeen)
+	core := lease.NewDriver(db, boottime.Boot{}, log, presence.LastSeen)
 	syncer := cluster.NewRecordSyncer(db, h.Self, newMembers(t, db), monitor, core, nil, log)
 	h.Peers = cluster.NewPeers(syncer, presence, core, func(string) string { return "" })
 	h.Guests = guest.NewManager(guest.NodeDeps{
