@@ -140,7 +140,7 @@ func (s *Primary) runProtected(ctx context.Context, m *state.Machine) {
 		return
 	}
 	s.host.Alarms.RaiseOrClear(alarmProtection, s.guest.Name(), false, "")
-	if spec := s.guest.Spec(); len(s.protectorKeeper.mirroredDisks()) == 0 && spec.HasSharedDisks() && !protector.HasCheckpoints() {
+	if len(s.protectorKeeper.mirroredDisks()) == 0 && !protector.HasCheckpoints() {
 		s.keepPartnerPrepared(ctx, m)
 		return
 	}
