@@ -10,12 +10,14 @@ import (
 	"vmctl/ha"
 	"vmctl/migrate"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/replication"
 	"vmctl/node/replication/replica"
 	"vmctl/node/state"
 	"vmctl/vm"
 	"vmctl/vm/specs"
+	"vmctl/vm/wait"
 )
 
 // switchoverTimeout limits a switchover.
@@ -185,11 +187,30 @@ func (so *Switchover) TransferStoppedGuest(ctx context.Context) error {
 	// The guest is stopped, so its disks are final. Record the switchover before the ownership
 	// transfer, because this host may fail as soon as the partner owns the guest.
 	so.primary.RecordSwitchover(records.SwitchoverPoint{Epoch: st.LocalState().Epoch})
-	err := so.requestSwitchover(ctx, false)
+	err := so.requestSwitchoverPatiently(ctx)
 	if err != nil && so.guest.IsOwner() {
 		return errors.Join(err, so.primary.ClearSwitchoverRecord())
 	}
 	return err
+}
+
+// A new pair needs a few heartbeats before it accepts a switchover. The copy of a small guest can be quicker than that.
+const (
+	newPairPatience   = time.Second
+	newPairRetryDelay = 50 * time.Millisecond
+)
+
+// requestSwitchoverPatiently is for a stopped guest, which loses nothing by waiting.
+func (so *Switchover) requestSwitchoverPatiently(ctx context.Context) error {
+	giveUpAt := time.Now().Add(newPairPatience)
+	for {
+		err := so.requestSwitchover(ctx, false)
+		refusal, isRefusal := errors.AsType[*model.Error](err)
+		mayPass := isRefusal && refusal.Code == model.Conflict && so.guest.IsOwner()
+		if !mayPass || time.Now().After(giveUpAt) || !wait.Sleep(ctx, newPairRetryDelay) {
+			return err
+		}
+	}
 }
 
 func (so *Switchover) switchOverLive(ctx context.Context, m *state.Machine, onPhase func(migrate.Phase)) error {

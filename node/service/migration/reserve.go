@@ -17,6 +17,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/service/storage"
+	"vmctl/node/state"
 	"vmctl/vm/hostdev"
 	"vmctl/vm/specs"
 )
@@ -129,6 +130,7 @@ func (j *migrationJob) Release() error { return j.finalize(j.guest) }
 // Check returns one error that lists all the problems that would keep the guest from running on the
 // destination. It implements migrate.CapacityReserver.
 func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
+	awaitLeftoverCheck(ctx, j.guest)
 	options, name, now := j.options, j.guest.Name(), j.guest.State()
 	if j.status.To == "" {
 		return nil, api.Errorf(api.Conflict, "migrate %s: node %s has no peer", name, j.Node).WithHint("See `vmctl cluster join --help`.")
@@ -259,4 +261,11 @@ func (j *migrationJob) checkDiskSpace(ctx context.Context) string {
 func errStillStarting(g *guest.Guest) error {
 	return api.Errorf(api.Conflict, "migrate %s: it is due to start, but is not running yet", g.Name()).
 		WithHint("Try again when it runs, or stop it first with `vmctl vm stop %s`.", g.Name())
+}
+
+// awaitLeftoverCheck waits briefly for the first look at a guest's process. Until then, a new guest counts as starting.
+func awaitLeftoverCheck(ctx context.Context, g *guest.Guest) {
+	ctx, cancel := context.WithTimeout(ctx, service.RequestTimeout)
+	defer cancel()
+	_ = g.Await(ctx, (*state.State).CheckedForLeftoverQEMU) // the caller refuses a guest that is not checked
 }
