@@ -20,5 +20,5 @@
 // Each service embeds [Base], and gets its other dependencies from its constructor. All are safe for concurrent use.
 // Only membership and topology know whether the cluster has an etcd. Package guest admits their operations.
 //
-// Packages servicetest and agenttest hold the fixtures of their tests.
+// Packages servicetest and agenttest hold the fixtures of their tests, and package crashes interrupts their operations.
 package service

@@ -24,6 +24,7 @@ inputs-sweep%: INPUTS = test:./node/e2e/sweep
 inputs-unit-long: INPUTS = $(UNIT_INPUTS) $(LAB_INPUTS) $(PACKAGE_INPUTS)
 inputs-unit-race: INPUTS = $(UNIT_INPUTS)
 inputs-sim-long: INPUTS = $(addprefix test:,$(PURE) $(CRASHES))
+inputs-crashes: INPUTS = test:./node/service/crashes
 inputs-newer: INPUTS = $(addprefix test:,$(QEMU_DRIVERS)) packaging/newerqemu
 
 inputs-%:

@@ -3,7 +3,7 @@
 # Everything with the build tag "long", in parts that also work alone. A second run makes only the parts that have
 # not yet passed with their inputs as they are now. A,B runs both at once, and A+B runs B at idle priority beside A.
 ALL_PARTS = $(E2E_PARTS) test-kvm-bookworm test-kvm-trixie test-kvm-intel test-storage-bookworm test-storage-trixie test-devices \
-  unit-long unit-race test-console test-ansible test-powercuts chaos $(SWEEP_PARTS) newer test-cloud sim-long
+  unit-long unit-race test-console test-ansible test-powercuts chaos $(SWEEP_PARTS) newer test-cloud sim-long crashes
 # These parts mostly wait, for timeouts or for one emulated processor.
 SIDE_BY_SIDE := e2e-long-faults.1of4,e2e-long-faults.2of4 e2e-long-faults.3of4,e2e-long-faults.4of4 \
   e2e-long-sites.1of3,e2e-long-sites.2of3,e2e-long-sites.3of3 test-cloud+sim-long
@@ -48,6 +48,10 @@ unit-race: prometheus ## the race detector on the packages that test-full leaves
 sim-long: PACKAGES += btrfs-progs
 sim-long: deps ## deep model checks, and every crash point of replicas
 	GOGC=400 GOMEMLIMIT=4GiB $(GOTEST) -tags long $(call tagged,$(PURE)) $(CRASHES)
+
+.PHONY: crashes
+crashes: ## every crash point of the control logic, with a cluster in one process
+	$(LITTLE_GC) $(GOTEST) -timeout 4h ./node/service/crashes -crashes.one-in 1
 
 # The other end-to-end packages are parts by themselves, and the large ones are cut further:
 # e2e-long-faults.2of4 runs every fourth test of node/e2e/faults, beginning with the second.

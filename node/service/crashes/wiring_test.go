@@ -1,0 +1,3 @@
+package crashes_test
+
+import _ "vmctl/node/nodetest" // for package agenttest
