@@ -62,6 +62,12 @@ func (s *Primary) keepPartnerPrepared(ctx context.Context, m *state.Machine) {
 }
 
 func (s *Primary) preparePartner(ctx context.Context) error {
+	if s.holdSlot.IsHoldingGuest() {
+		limited, cancel := context.WithTimeoutCause(ctx, changeHoldLimit, errHoldExpired)
+		defer cancel()
+		ctx = limited
+	}
+
 	if err := s.offlineCopier.SendSpecToPeer(ctx); err != nil || s.guest.State().ReplicationPhase() == state.Synced {
 		return err
 	}

@@ -184,6 +184,8 @@ type conn struct {
 	isClosed     bool
 	isForgotten  bool // it was open when its host lost power
 	readDeadline time.Time
+
+	willStall, isStalled bool // see Site.Stall
 }
 
 func (c *conn) site() *Site { return c.local.process.site }
@@ -226,6 +228,8 @@ func (c *conn) Write(data []byte) (int, error) {
 		return 0, net.ErrClosed
 	case c.endOfStream != nil:
 		return 0, syscall.EPIPE
+	case c.isStalled:
+		return len(data), nil
 	}
 
 	c.unsent = append(c.unsent, data...)

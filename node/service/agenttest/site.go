@@ -37,6 +37,7 @@ type Site struct {
 	network  network
 	decide   func(Step) *Fault
 	refused  []string // purposes
+	stalled  []string // purposes
 	log      []byte
 }
 

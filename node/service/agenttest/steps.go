@@ -99,19 +99,37 @@ func (s *Site) Refuse(purpose string) {
 	s.refused = append(s.refused, purpose)
 }
 
-func (s *Site) refuses(purpose string) bool {
+// Stall makes all new connections for a purpose lose what follows their handshake.
+func (s *Site) Stall(purpose string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Contains(s.refused, purpose)
+	s.note("fault: connections for %s stall", purpose)
+	s.stalled = append(s.stalled, purpose)
 }
 
-// Heal ends CutLink, Isolation and Refuse.
+// onSend applies Refuse and Stall to a connection.
+func (s *Site) onSend(c *conn, message any) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	hello, isHello := message.(wire.Hello)
+	switch {
+	case !isHello:
+		c.isStalled = c.willStall
+	case slices.Contains(s.refused, hello.Purpose):
+		c.close()
+	default:
+		c.willStall = slices.Contains(s.stalled, hello.Purpose)
+	}
+}
+
+// Heal ends CutLink, Isolation, Refuse and Stall.
 func (s *Site) Heal() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.note("all links work")
 	clear(s.network.cutLinks)
 	s.refused = nil
+	s.stalled = nil
 	s.network.onRepair()
 }
 
@@ -183,10 +201,7 @@ func interceptSend(c net.Conn, message any) {
 		return
 	}
 
-	hello, isHello := message.(wire.Hello)
-	if isHello && from.process.site.refuses(hello.Purpose) {
-		c.Close()
-	}
+	from.process.site.onSend(c.(secureConn).Conn.(*conn), message)
 
 	_ = from.process.pass(BeforeSend, func() string { // the write fails as well
 		name := messageName(message)
