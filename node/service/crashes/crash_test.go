@@ -201,6 +201,10 @@ func (s *site) run(c crash) ([]point, error) {
 	if ctx.Err() != nil {
 		return nil, fmt.Errorf("the request does not return: %w", r.err)
 	}
+	if c.operation.isRepeated && s.runsDespiteItsStop() {
+		r.err = c.operation.request(ctx, s)
+	}
+
 	err = s.check(expect)
 	if err == nil && c.fault != "" && !recorder.isReached() {
 		err = errMissed
@@ -239,6 +243,12 @@ func (s *site) awaitPoint(recorder *recorder, r *request, expect func(view) erro
 		case <-time.After(interval):
 		}
 	}
+}
+
+func (s *site) runsDespiteItsStop() bool {
+	time.Sleep(outage)
+	guest, err := s.A.Client.VM(s.T.Context(), sweptGuest)
+	return err == nil && !guest.Run && guest.State == "running"
 }
 
 func (s *site) hostNames() (names []string) {

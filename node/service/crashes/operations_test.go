@@ -19,6 +19,8 @@ type operation struct {
 	hosts   int    // the only size of a cluster that the operation suits, or 0
 	copies  bool   // the guest named copy gets the settings and the data of the swept one
 	reboots bool   // the guest may boot again, also without a power cut
+	// isRepeated is set if the manual asks the user to repeat the command for a guest that still runs.
+	isRepeated bool
 	// withoutFailover is set if the guest is briefly stopped, or its replica is made anew.
 	withoutFailover bool
 	prepare         []step // precede the request, and are not interrupted
@@ -65,8 +67,8 @@ var operations = []operation{
 	{name: "remove", request: remove, changes: facts{"web": ""}},
 	{name: "remove-stopped", guest: stoppedGuestWithDisk, request: remove, changes: facts{"web": ""}},
 	{name: "start", guest: stoppedGuest, request: act(api.Start), changes: facts{"web/run": yes}},
-	{name: "stop", request: act(api.Stop), changes: facts{"web/run": ""}},
-	{name: "kill", request: act(api.Kill), changes: facts{"web/run": ""}},
+	{name: "stop", isRepeated: true, request: act(api.Stop), changes: facts{"web/run": ""}},
+	{name: "kill", isRepeated: true, request: act(api.Kill), changes: facts{"web/run": ""}},
 	{name: "reboot-with-pending", reboots: true, withoutFailover: true, prepare: []step{deferMemory}, request: act(api.Reboot), changes: facts{
 		"web/pending": "", "web/memory": (2 * guestMemory).String(),
 	}},
