@@ -19,7 +19,7 @@ var programStarters = map[string][]string{
 	"node/events/notify_hook.go":          {"the user's hook"},
 	"node/fence/agent.go":                 {"a fence agent"},
 	"node/host.go":                        {"QEMU, for its version"},
-	"node/registry/process.go":            {"etcd"},
+	"node/registry/etcd.go":               {"etcd"},
 	"node/service/transfer/import_p2v.go": {"ssh", "ssh", "ssh"},
 	"node/support/support.go":             {"diagnostic commands"},
 	"node/upgrade/installer/installer.go": {"systemd's tools and the package manager"},

@@ -181,7 +181,7 @@ func TestEnrolOnce(t *testing.T) {
 }
 
 func enrol(id *transport.TLSIdentity, addr string, token transport.OneTimeToken) error {
-	_, err := id.EnrolWithWitness(context.Background(), addr, token)
+	_, err := id.EnrolWithWitness(context.Background(), transport.TCP{}, addr, token)
 	return err
 }
 
