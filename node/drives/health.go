@@ -82,7 +82,7 @@ func (s *SMART) examine(ctx context.Context, devices []scannedDevice) {
 			Device: device.Name, Type: device.Type, Model: cmp.Or(report.Model, report.SCSIModel), Serial: report.Serial,
 			MediaErrors: uint64(report.NVMe.MediaErrors),
 		}
-		if !isDetachable(device.Name) {
+		if !isDetachable(device.Name) && report.Smartctl.ExitStatus&exitNoAnswer == 0 {
 			found = append(found, drive)
 		}
 
@@ -97,6 +97,10 @@ func (s *SMART) examine(ctx context.Context, devices []scannedDevice) {
 	s.Inventory = s.Inventory.after(found, time.Now())
 }
 
+// exitNoAnswer is the bit of smartctl's exit status for a drive that cannot be opened or does not identify itself. A sleeping drive
+// would set it too, but for the 0 in --nocheck.
+const exitNoAnswer = 1 << 1
+
 // query returns an empty report for a drive that does not answer.
 func (s *SMART) query(ctx context.Context, device scannedDevice) (report smartReport) {
 	kind := device.Type
@@ -104,7 +108,7 @@ func (s *SMART) query(ctx context.Context, device scannedDevice) (report smartRe
 		kind = "auto"
 	}
 
-	output := s.Run(ctx, "--json", "--nocheck=standby", "--info", "--health", "--attributes", "--device="+kind, device.Name)
+	output := s.Run(ctx, "--json", "--nocheck=standby,0", "--info", "--health", "--attributes", "--device="+kind, device.Name)
 	err := json.Unmarshal(output, &report)
 	if err != nil {
 		return smartReport{}
@@ -120,6 +124,9 @@ var pendingSectorLimits = map[string]uint64{
 }
 
 type smartReport struct {
+	Smartctl struct {
+		ExitStatus int `json:"exit_status"`
+	}
 	Model     string                 `json:"model_name"`
 	SCSIModel string                 `json:"scsi_model_name"`
 	Serial    string                 `json:"serial_number"`

@@ -30,7 +30,7 @@ func TestFailingDrives(t *testing.T) {
 		{`{"smartctl": {"exit_status": 4}}`, "[]"},
 		{passed + `"ata_smart_attributes": {"table": [{"name": "Airflow_Temperature_Cel", "when_failed": "past"}]}}`, "[]"},
 		{passed + `"ata_smart_attributes": {"table": [{"name": "Current_Pending_Sector", "raw": {"value": 8}}]}}`, "8 unreadable sectors"},
-		{`{"smartctl": {"exit_status": 2}}`, "8 unreadable sectors"}, // it sleeps
+		{`{"smartctl": {"exit_status": 0}}`, "8 unreadable sectors"}, // it sleeps
 		{`{"model_name": "M", "serial_number": "S", "smart_status": {"passed": false}}`, "/dev/mock (M, serial number S) reports a failed health check"},
 		{`{"scsi_model_name": "M", "ata_smart_attributes": {"table": [{"name": "Current_Pending_Sector", "raw": {"value": 9}}]}}`, "9 unreadable"},
 		{passed + `"ata_smart_attributes": {"table": [{"name": "Pending_Sector_Count", "raw": {"value": 1}}]}}`, "1 unreadable"},
@@ -48,6 +48,32 @@ func TestFailingDrives(t *testing.T) {
 		}
 		if got := fmt.Sprint(smart.FailingDrives(t.Context())); !strings.Contains(got, step[1]) {
 			t.Errorf("%s: got %s, want %s", step[0], got, step[1])
+		}
+	}
+}
+
+func TestListedDriveThatStopsAnswering(t *testing.T) {
+	const healthy = `{"serial_number": "S", "smart_status": {"passed": true}}`
+	var smart SMART
+	for _, step := range []struct {
+		state        string
+		wantProblems int
+	}{{"awake", 0}, {"asleep", 0}, {"dead", 1}, {"dead", 1}, {"awake", 0}} {
+		smart.Run = func(_ context.Context, args ...string) []byte {
+			switch {
+			case slices.Contains(args, "--scan"):
+				return []byte(`{"devices": [{"name": "/dev/mock", "type": "scsi"}]}`)
+			case step.state == "awake":
+				return []byte(healthy)
+			case step.state == "asleep" && slices.Contains(args, "--nocheck=standby,0"):
+				return []byte(`{"smartctl": {"exit_status": 0}}`)
+			}
+			return []byte(`{"smartctl": {"exit_status": 2}}`)
+		}
+
+		got := smart.FailingDrives(t.Context())
+		if len(got) != step.wantProblems {
+			t.Errorf("%s: got %q, want %d problems", step.state, got, step.wantProblems)
 		}
 	}
 }
