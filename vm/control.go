@@ -88,6 +88,22 @@ func (m *Machine) Pause(ctx context.Context) error { return m.changeRunState(ctx
 // Unpause resumes the guest's vCPUs.
 func (m *Machine) Unpause(ctx context.Context) error { return m.changeRunState(ctx, "unpause", "cont") }
 
+// Wake ends a guest's suspend to RAM (ACPI S3). It leaves a guest in any other state alone.
+func (m *Machine) Wake(ctx context.Context) error {
+	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
+		state, err := m.RunState(ctx)
+		if err != nil || state != StateSuspended {
+			return err
+		}
+
+		err = m.execute(ctx, "system_wakeup", nil)
+		if err != nil {
+			return fmt.Errorf("wake guest %q: %w", m.Spec().Name, err)
+		}
+		return nil
+	})
+}
+
 // Reset performs a hard reset. A panicked guest runs again afterwards.
 func (m *Machine) Reset(ctx context.Context) error {
 	return m.WithRunStateLock(ctx, func(ctx context.Context) error {

@@ -25,6 +25,7 @@ func (sv *supervisor) watchEvents(ctx context.Context, m *state.Machine) {
 	}()
 	if runState, err := m.RunState(ctx); err == nil { // an adopted guest may already be paused or panicked
 		full.onRunState(ctx, runState)
+		sv.wakeIfSuspended(ctx, m, runState)
 		if runState == vm.StatePanicked {
 			sv.exits.handlePanic(ctx, m)
 		}
@@ -50,6 +51,7 @@ func (sv *supervisor) watchEvents(ctx context.Context, m *state.Machine) {
 			sv.exits.handlePanic(ctx, m)
 		case vm.EventRunState:
 			full.onRunState(ctx, event.State)
+			sv.wakeIfSuspended(ctx, m, event.State)
 		case vm.EventReset:
 			g.Layout.MarkBootInSerialLog()
 			sv.journal.RecordThrottled(events.Info, "guest-reset", g.Name(), g.Name()+" reboots")
@@ -58,5 +60,19 @@ func (sv *supervisor) watchEvents(ctx context.Context, m *state.Machine) {
 		case vm.EventMonitorLost:
 			record(events.Alarm, "monitor-lost", g.Name(), fmt.Sprintf("%s runs, but its QEMU has stopped answering", g.Name()))
 		}
+	}
+}
+
+// wakeIfSuspended wakes a guest that has suspended itself to RAM, because it can be neither checkpointed nor migrated like that. BIOS
+// guests are offered that state, and hiding it would change their hardware.
+func (sv *supervisor) wakeIfSuspended(ctx context.Context, m *state.Machine, runState vm.RunState) {
+	if runState != vm.StateSuspended {
+		return
+	}
+
+	sv.guest.Log.Info("the guest has suspended itself to RAM; waking it")
+	err := m.Wake(ctx)
+	if err != nil {
+		sv.guest.Log.Warn("cannot wake the guest", "error", err)
 	}
 }

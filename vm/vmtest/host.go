@@ -49,6 +49,18 @@ func (h *Host) find(path string) *qemu {
 	return nil
 }
 
+// Suspend makes a running guest suspend itself to RAM.
+func (h *Host) Suspend(uuid string) {
+	h.site.mu.Lock()
+	defer h.site.mu.Unlock()
+	for _, q := range h.qemus() {
+		if q.config.Guest.UUID == uuid && q.runState == running {
+			q.runState = suspended
+			q.emit("SUSPEND", "")
+		}
+	}
+}
+
 // Crash ends the QEMU of a guest as a segmentation fault would.
 func (h *Host) Crash(uuid string) {
 	h.site.mu.Lock()

@@ -132,6 +132,12 @@ func (q *qemu) execute(command string, args arguments, file *os.File) (result an
 			q.runState = prelaunch
 		}
 		q.emit("RESET", `{"guest": false, "reason": "host-qmp-system-reset"}`)
+	case "system_wakeup":
+		if q.runState == suspended {
+			q.runState = running
+			q.emit("WAKEUP", "")
+			q.host.site.checkRunsOnce(q)
+		}
 	case "system_powerdown":
 		q.shutDown()
 	case "set-action":

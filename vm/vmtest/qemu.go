@@ -45,6 +45,7 @@ const (
 	prelaunch = "prelaunch"
 	inMigrate = "inmigrate"
 	shutdown  = "shutdown"
+	suspended = "suspended"
 )
 
 func newQEMU(host *Host, boot boottime.Boot, config guard.LaunchConfig) *qemu {

@@ -91,3 +91,14 @@ func TestStalledPartnerHoldsNoGuestWithoutDisks(t *testing.T) {
 		s.WantExecution(id, vmtest.Execution{Host: "a", Boot: 2})
 	})
 }
+
+func TestSuspendedGuestIsWoken(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		id := s.A.MustRun(agenttest.Spec("web", specs.ProtectRestart))
+		time.Sleep(time.Second)
+
+		s.A.QEMU.Suspend(id)
+		time.Sleep(time.Second)
+		s.WantExecution(id, vmtest.Execution{Host: "a", Boot: 1})
+	})
+}
