@@ -26,6 +26,9 @@ const switchoverTimeout = time.Minute
 // transferReserve is the time that a switchover needs after the guest's shutdown, even if the guest must be killed.
 const transferReserve = 15 * time.Second
 
+// ErrStopping refuses a live switchover after an interrupted stop. The partner would not resume the guest, which would be like a power cut.
+var ErrStopping = errors.New("it was told to stop, but has not stopped yet")
+
 // Switchover transfers the ownership of a guest to its partner on purpose.
 type Switchover struct {
 	guest       *state.Guest
@@ -101,6 +104,8 @@ func (so *Switchover) SwitchOverWithProgress(ctx context.Context, onPhase func(m
 		return errors.New("it is not protected, so no other node has a copy of it")
 	case m == nil:
 		return errors.New("it does not run")
+	case !st.ShouldRun() && protection.ResumesOnFailover():
+		return ErrStopping
 	case so.peers.CheckAcceptsGuests(so.primary.ReplicaNode()) != nil: // uses the partner's last reported state, which a node drain refreshes beforehand
 		return so.peers.CheckAcceptsGuests(so.primary.ReplicaNode())
 	case st.ReplicationPhase() != state.Synced:
@@ -283,6 +288,8 @@ func (so *Switchover) SwitchOverPostCopy(ctx context.Context, onPhase func(migra
 	switch {
 	case m == nil:
 		return errors.New("it does not run")
+	case !st.ShouldRun():
+		return ErrStopping
 	case so.peers.CheckAcceptsGuests(so.primary.ReplicaNode()) != nil:
 		return so.peers.CheckAcceptsGuests(so.primary.ReplicaNode())
 	case st.ReplicationPhase() != state.Synced:

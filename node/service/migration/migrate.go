@@ -110,6 +110,9 @@ func (m *Migrator) runMigration(ctx context.Context, g *guest.Guest, op *guest.O
 	if options.To == m.Node {
 		return initial, api.Errorf(api.Conflict, "migrate %s: it is on node %s already", g.Name(), options.To)
 	}
+	if err := refuseIfStopping(g, op); err != nil {
+		return initial, err
+	}
 	if err := m.topology.Current().PrepareDestination(ctx, g, options, &initial, progress); err != nil {
 		return initial, service.Prefixed("migrate "+g.Name(), err)
 	}
@@ -134,6 +137,25 @@ func (m *Migrator) runMigration(ctx context.Context, g *guest.Guest, op *guest.O
 		Log: g.Log, CapacityLock: &m.capacityMu,
 	})
 	return job.apiStatus(status), migrationAPIError(err)
+}
+
+// refuseIfStopping waits for a stop whose command still runs, and refuses a guest that has outlived its stop.
+func refuseIfStopping(g *guest.Guest, op *guest.Operation) error {
+	isStopping := func() bool {
+		now := g.State()
+		return now.IsRunning() && !now.ShouldRun()
+	}
+	if !isStopping() {
+		return nil
+	}
+
+	return op.Step(func() error {
+		if !isStopping() {
+			return nil
+		}
+		return api.Errorf(api.Conflict, "migrate %s: %v", g.Name(), guest.ErrStopping).
+			WithHint("Repeat `vmctl vm stop %s`, or cancel the stop with `vmctl vm start %[1]s`.", g.Name())
+	})
 }
 
 func machineOptions(o api.MigrationOptions, draining bool) migrate.Options {

@@ -1,6 +1,7 @@
 package migration_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -40,4 +41,48 @@ func TestEitherHostStartsTheSiteAfterItsShutdown(t *testing.T) {
 			s.WantExecution(id, vmtest.Execution{Host: first, Boot: 2})
 		})
 	}
+}
+
+// startAndInterruptStop returns a guest that still runs, but is meant to stop.
+func startAndInterruptStop(t *testing.T, s *agenttest.Site, level string) (id string) {
+	id = s.A.MustRun(agenttest.Spec("web", level))
+	time.Sleep(2 * time.Second)
+	s.A.QEMU.OnPowerButton = func() bool { return false }
+
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	_, err := s.A.Client.Act(ctx, "web", api.Stop, time.Hour)
+	if err == nil {
+		t.Fatal("the guest has stopped")
+	}
+
+	time.Sleep(time.Second)
+	return id
+}
+
+func TestGuestThatIsShuttingDownIsNotMigrated(t *testing.T) {
+	for _, level := range []string{specs.ProtectNone, specs.ProtectRestart, specs.ProtectResume} {
+		agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+			id := startAndInterruptStop(t, s, level)
+
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			_, err := s.A.Client.Migrate(ctx, "web", api.MigrationOptions{}, func(api.Migration) error { return nil })
+			s.A.WantRefusal(err, api.Conflict, "has not stopped yet")
+			s.WantExecution(id, vmtest.Execution{Host: "a", Boot: 1})
+		})
+	}
+}
+
+func TestDrainDoesNotKillAGuestThatIsShuttingDown(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		id := startAndInterruptStop(t, s, specs.ProtectResume)
+
+		result, err := s.A.Client.Maintenance(t.Context(), true)
+		s.Must(err)
+		if len(result.Stay) != 1 {
+			t.Errorf("got %+v, want the guest to stay", result)
+		}
+		s.WantExecution(id, vmtest.Execution{Host: "a", Boot: 1})
+	})
 }
