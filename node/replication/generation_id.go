@@ -74,6 +74,10 @@ func (s *Secondary) promoteDisksForBoot(ctx context.Context, epoch uint64) error
 	if err != nil {
 		return err
 	}
+	err = s.createMissingBoardDisks()
+	if err != nil {
+		return err
+	}
 	return s.renewGenerationIDIf(bootRewritesPast(s.guest.State().Record().OwnProtection(), kept))
 }
 

@@ -109,3 +109,35 @@ func TestDeprecatedMachineTypeRaisesAnAlarm(t *testing.T) {
 		}
 	})
 }
+
+func TestPromotionCreatesATPMThatTheReplicaNeverHad(t *testing.T) {
+	needtest.That(t, vm.CheckUEFIInstalled(true) == nil, "the package ovmf")
+	needtest.Programs(t, "swtpm")
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		id := s.A.MustRun(agenttest.LargeSpec("web", specs.ProtectRestart))
+		time.Sleep(time.Second)
+		s.Must(s.A.Do("web", api.Stop))
+		time.Sleep(5 * time.Second)
+
+		s.Stall(records.PurposeDisks)
+		s.Must(s.A.Set("web", "{firmware: uefi, secure_boot: true, tpm: true}", false))
+		time.Sleep(time.Second)
+		s.Inject(agenttest.PowerCut, "a")
+		time.Sleep(10 * time.Second)
+		s.Must(errorOf(s.B.Power.Promote(t.Context(), "web", true)))
+
+		g := s.B.Guests.Get(id)
+		if len(g.Spec().Disks) != 2 {
+			t.Fatalf("the partner knows of the disks %+v", g.Spec().Disks)
+		}
+		for _, d := range g.Spec().Disks {
+			info, err := os.Stat(g.DiskFile(d).Path)
+			if err != nil || info.Size() == 0 {
+				t.Errorf("disk %s is missing or empty: %v", d.Name, err)
+			}
+		}
+		if warnings := s.B.Logged("disks-set-back"); len(warnings) != 2 {
+			t.Errorf("got the warnings %q, want one for each disk", warnings)
+		}
+	})
+}
