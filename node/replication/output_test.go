@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/run/runtest"
 	"vmctl/node/state"
@@ -59,6 +60,7 @@ func TestOutputUnbufferedDuringResync(t *testing.T) {
 				t.Fatal(err)
 			}
 			t.Cleanup(func() { _ = protector.Close() })
+			s.protectorKeeper.disks = []records.DiskSize{{Name: "disk0"}} // with neither disks nor checkpoints, there is no resync
 			statetest.SetState(s.guest, func(now *statetest.StateFields) {
 				now.Protector, now.Record.Spec.Protection = protector, specs.Protection{Level: specs.ProtectFT, Degraded: degraded}
 			})
