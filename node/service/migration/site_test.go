@@ -6,7 +6,9 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/lease"
 	"vmctl/node/service/agenttest"
+	"vmctl/node/vote"
 	"vmctl/vm/specs"
 	"vmctl/vm/vmtest"
 )
@@ -84,5 +86,23 @@ func TestDrainDoesNotKillAGuestThatIsShuttingDown(t *testing.T) {
 			t.Errorf("got %+v, want the guest to stay", result)
 		}
 		s.WantExecution(id, vmtest.Execution{Host: "a", Boot: 1})
+	})
+}
+
+// Like a guest that has just been created, this one is about to get its lease.
+func TestMigrationToAThirdHostWaitsForTheLease(t *testing.T) {
+	agenttest.WithSite(t, 3, func(t *testing.T, s *agenttest.Site) {
+		id := s.A.MustCreate(agenttest.Spec("web", specs.ProtectRestart))
+		time.Sleep(10 * time.Second)
+		third := map[string]string{"b": "c", "c": "b"}[s.A.Peers.PartnerOf(id)]
+
+		s.Refuse(lease.ConnectionPurpose)
+		s.Refuse(vote.PurposeVote)
+		s.A.Restart()
+		time.Sleep(500 * time.Millisecond)
+		time.AfterFunc(100*time.Millisecond, s.Heal)
+
+		_, err := s.A.Client.Migrate(t.Context(), "web", api.MigrationOptions{To: third}, func(api.Migration) error { return nil })
+		s.Must(err)
 	})
 }

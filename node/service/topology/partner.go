@@ -245,6 +245,7 @@ func (t *grown) NeedsPartnerForRemoval(g *guest.Guest) bool {
 func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options api.MigrationOptions, status *api.Migration,
 	progress func(api.Migration),
 ) error {
+	awaitLease(ctx, g)
 	t.Peers.SyncAll(ctx)
 	partner, isProtected := t.Peers.PartnerOf(g.ID), g.HasConfiguredProtection()
 	if status.To = partner; options.To == partner ||
@@ -285,6 +286,17 @@ func (t *grown) PrepareDestination(ctx context.Context, g *guest.Guest, options 
 		}
 		return err
 	})
+}
+
+// awaitLease waits briefly, because a guest that has just been created has no lease yet, and so seems to have been taken over.
+func awaitLease(ctx context.Context, g *guest.Guest) {
+	const patience, pollInterval = 3 * time.Second, 20 * time.Millisecond
+
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	for now := g.State(); ctx.Err() == nil && now.IsOwner() && !now.HasLease(); now = g.State() {
+		wait.Sleep(ctx, pollInterval)
+	}
 }
 
 // phaseSeeding names the time that a migration spends before its change of pair.
