@@ -22,11 +22,12 @@ enum { REST, FILL, DIRTY, WRITE, CHURN, CHECK };
 static struct { u32 kind, pages, rate, places, stride, parts, sectors, depth, random, flush; } order;
 static volatile struct { u32 orders, microseconds, pages, writes, disk_errors, wrong_blocks, wrong_sums; } *const counters = (void *)COUNTERS;
 
-// Interrupts are enabled only in doze, so their handler returns straight to its caller.
+// Interrupts are enabled only in doze, so their handler returns straight to its caller. It restores the stack pointer, which doze
+// keeps above the stack, because under KVM on an emulated host an interrupt may arrive within the handler.
 __asm__(".text; .align 4; .long 0x1badb002, 0, -0x1badb002\n"
 	".globl _start; _start: lgdt 3f; ljmp $8, $1f; 1: mov $0x1f0000, %esp; call run\n"
-	"wake: movl $0, 0xfee000b0; add $12, %esp; ret\n"
-	"doze: sti; hlt; cli; ret\n"
+	"wake: movl $0, 0xfee000b0; mov 0x1f0100, %esp; ret\n"
+	"doze: mov %esp, 0x1f0100; sti; hlt; cli; ret\n"
 	".align 8; 2: .quad 0, 0x00cf9b000000ffff, 0x00cf93000000ffff; 3: .word 23; .long 2b");
 void wake(void), doze(void);
 
