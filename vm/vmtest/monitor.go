@@ -64,9 +64,11 @@ func (c monitorConn) ExecuteWithFile(ctx context.Context, command string, args, 
 	}
 
 	// A guest takes its time to react, and the hook may block.
-	hook := c.qemu.host.OnPowerButton
-	if command == "system_powerdown" && hook != nil && !hook() {
-		return nil
+	if command == "system_powerdown" {
+		hook := c.qemu.host.OnPowerButton
+		if hook != nil && !hook() {
+			return nil
+		}
 	}
 
 	c.mu.Lock()
