@@ -174,10 +174,17 @@ func (sta *Starter) beginStart(plan *scheduler.AttemptGuestStart) (begun bool) {
 // any that the former owner still writes, unaware of the failover.
 func (sta *Starter) storeDesiredState(failover ha.TakeOver) error {
 	g := sta.guest
-	if g.State().Record().Epoch >= failover.Epoch {
+	isStamped := func() bool { return g.State().Record().Epoch >= failover.Epoch }
+	if isStamped() {
 		return nil
 	}
-	if err := g.UpdateRecordInBatch(func(r *records.Guest) { r.Run = failover.Run }); err != nil {
+
+	err := g.UpdateRecordInBatch(func(r *records.Guest) {
+		if !isStamped() { // a user's start or stop may have come first
+			r.Run = failover.Run
+		}
+	})
+	if err != nil {
 		return fmt.Errorf("take ownership of %s: %w", g.Name(), err)
 	}
 	return nil

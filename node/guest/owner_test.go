@@ -5,13 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"runtime"
 	"syscall"
 	"testing"
 	"time"
 
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
+	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
+	"vmctl/node/state/statetest"
 	"vmctl/vm"
 )
 
@@ -104,6 +107,24 @@ func TestOwnerWaitsForFailoverState(t *testing.T) {
 		apply(g)
 		if err := waitForFailoverState(canceled, g.Guest.Guest); err != nil {
 			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func TestFailoverDoesNotUndoALaterStart(t *testing.T) {
+	g := newTestGuest(t, "a")
+	for epoch := uint64(10); epoch < 60; epoch++ {
+		statetest.SetState(g.Guest, func(now *statetest.StateFields) { now.Epoch = epoch })
+
+		stored := make(chan error, 1)
+		err := g.UpdateRecord(func(r *records.Guest) {
+			go func() { stored <- g.Starter.storeDesiredState(ha.TakeOver{Epoch: epoch, Run: false}) }()
+			runtime.Gosched()
+			r.Run = true
+		})
+		err = errors.Join(err, <-stored)
+		if err != nil || !g.ShouldRun() {
+			t.Fatalf("epoch %d: the start is undone (%v)", epoch, err)
 		}
 	}
 }
