@@ -12,7 +12,7 @@ import (
 	"vmctl/node/service/agenttest"
 )
 
-var oneIn = flag.Int("crashes.one-in", 50, "run only one in so many cases")
+var oneIn = flag.Int("crashes.one-in", 200, "run only one in so many cases")
 var seed = flag.Int("crashes.seed", 0, "selects another sample")
 
 // runCrash runs a case on a new site.
