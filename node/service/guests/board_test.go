@@ -125,6 +125,7 @@ func TestPromotionCreatesATPMThatTheReplicaNeverHad(t *testing.T) {
 		s.Inject(agenttest.PowerCut, "a")
 		time.Sleep(10 * time.Second)
 		s.Must(errorOf(s.B.Power.Promote(t.Context(), "web", true)))
+		time.Sleep(time.Second) // the takeover of a stopped guest may end after the reply
 
 		g := s.B.Guests.Get(id)
 		if len(g.Spec().Disks) != 2 {
