@@ -28,24 +28,24 @@ type Creation struct {
 
 	onHost  *HostOperation
 	onGuest *Operation // nil before AttachTo
-	depth   int
 }
 
 type creationKey struct{}
 
-// BeginCreation begins an operation of the kind Create, Clone or Import. If ctx belongs to one already, as when an import creates
-// its guest, it returns that one. The caller must use the returned context, and must call End.
-func (a *Manager) BeginCreation(ctx context.Context, kind operation.Kind, guestName string) (context.Context, *Creation) {
-	c, isNested := ctx.Value(creationKey{}).(*Creation)
-	if !isNested {
-		c = &Creation{}
-		ctx, c.onHost = a.BeginOnHost(ctx, kind)
-		ctx = context.WithValue(ctx, creationKey{}, c)
+// DoCreation is like DoOnHost, for the kinds Create, Clone and Import. If ctx belongs to a creation already, as when an import
+// creates its guest, run becomes a part of that one.
+func (a *Manager) DoCreation(ctx context.Context, kind operation.Kind, guestName string, run func(context.Context, *Creation) error) error {
+	outer, isNested := ctx.Value(creationKey{}).(*Creation)
+	if isNested {
+		outer.Params.Name = cmp.Or(guestName, outer.Params.Name)
+		return run(ctx, outer)
 	}
 
-	c.Params.Name = cmp.Or(guestName, c.Params.Name)
-	c.depth++
-	return ctx, c
+	return a.DoOnHost(ctx, kind, func(ctx context.Context, onHost *HostOperation) error {
+		c := &Creation{Params: operation.CreationParams{Name: guestName}, onHost: onHost}
+		defer c.endOnGuest()
+		return run(context.WithValue(ctx, creationKey{}, c), c)
+	})
 }
 
 // Stored returns the creation as its recovery would see it.
@@ -79,17 +79,10 @@ func (c *Creation) AttachTo(g *Guest) {
 	})
 }
 
-// End ends the creation once its outermost command has called it, unless the agent is stopping.
-func (c *Creation) End() {
-	c.depth--
-	if c.depth > 0 {
-		return
-	}
-
+func (c *Creation) endOnGuest() {
 	if c.onGuest != nil {
 		c.onGuest.end()
 	}
-	c.onHost.End()
 }
 
 // UndoInterruptedCreations marks for deletion the new guests that a previous agent has not finished registering. Such a

@@ -17,11 +17,14 @@ type HostOperation struct {
 	isStored bool
 }
 
-// BeginOnHost begins an operation of this host. The caller must use the returned context, and must call End.
-func (a *Manager) BeginOnHost(ctx context.Context, kind operation.Kind) (context.Context, *HostOperation) {
+// DoOnHost is like Guest.Do, for an operation of this host. It uses no guest's resources, so nothing is in its way.
+func (a *Manager) DoOnHost(ctx context.Context, kind operation.Kind, run func(context.Context, *HostOperation) error) error {
 	ctx, record := operation.Begin(ctx, operation.Record{Kind: kind}, a.host.Name, time.Now())
 	a.attended.Store(record.ID, true)
-	return ctx, &HostOperation{guests: a, record: record}
+
+	op := &HostOperation{guests: a, record: record}
+	defer op.end()
+	return run(ctx, op)
 }
 
 // Header identifies the operation.
@@ -36,8 +39,8 @@ func (h *HostOperation) Store(params operation.Params) error {
 	})
 }
 
-// End ends the operation, unless the agent is stopping.
-func (h *HostOperation) End() {
+// end ends the operation, unless the agent is stopping.
+func (h *HostOperation) end() {
 	if h.isStored && !h.guests.IsAgentStopping() {
 		_ = h.guests.dropHostOperation(h.record.ID) // otherwise the recovery finds it
 	}

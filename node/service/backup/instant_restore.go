@@ -56,14 +56,24 @@ func (ir *InstantRestorer) restoreInstant(ctx context.Context, found storedBacku
 	work = api.BackupProgress{Place: found.target.Name, Backup: &view}
 	work.SnapshotWork = api.SnapshotProgress{VM: name, Snapshot: found.Name, Phase: api.SnapshotStarting}
 	progress(work)
+
+	err = ir.Guests.DoCreation(ctx, operation.Create, name, func(ctx context.Context, op *guest.Creation) error {
+		work, err = ir.createAndStart(ctx, op, found, o, work)
+		return err
+	})
+	return work, err
+}
+
+func (ir *InstantRestorer) createAndStart(ctx context.Context, op *guest.Creation, found storedBackup, o api.BackupRestoreOptions,
+	work api.BackupProgress,
+) (api.BackupProgress, error) {
+	name := op.Params.Name
 	original := found.Record
 	found.Snapshot = snapshots.Resized(found.Snapshot, o.GuestSize)
-	ctx, op := ir.Guests.BeginCreation(ctx, operation.Create, name)
-	defer op.End()
 	if op.InstantRestore, op.Params.Starts = snapshots.StreamFrom(found.Snapshot, found.target.Name), true; found.Memory && !o.NoMemory {
 		op.Params.Resume = snapshots.SavedMemoryOf(found.Snapshot, found.target.Name)
 	}
-	v, err := ir.cloner.CreateForInstantRestore(ctx, found.Snapshot, found.store, name, o.As == "", o.Force)
+	v, err := ir.cloner.CreateForInstantRestore(ctx, op, found.Snapshot, found.store, o.As == "", o.Force)
 	if err != nil {
 		return work, targetError("restore "+name+" from "+found.target.Name, err)
 	}

@@ -50,16 +50,20 @@ func (ts *Targets) Rekey(ctx context.Context, targetName string, o api.RekeyOpti
 		return result, err
 	}
 
-	ctx, op := ts.Guests.BeginOnHost(context.WithoutCancel(ctx), operation.Rekey)
-	defer op.End()
-	if err := op.Store(operation.RekeyParams{Target: p.Name, Repository: r.ID(), KeyDigest: keyDigest(key)}); err != nil {
-		return result, err
-	}
-	if err := ts.changeKey(ctx, p.Name, r, key, func() error { return ts.catalog.putKeyFirst(p, key) }); err != nil {
-		return result, err
-	}
-	result.Warnings = whoLacksKey(ts.unsyncedNodes(ctx), others)
-	return result, nil
+	err = ts.Guests.DoOnHost(context.WithoutCancel(ctx), operation.Rekey, func(ctx context.Context, op *guest.HostOperation) error {
+		err := op.Store(operation.RekeyParams{Target: p.Name, Repository: r.ID(), KeyDigest: keyDigest(key)})
+		if err != nil {
+			return err
+		}
+		err = ts.changeKey(ctx, p.Name, r, key, func() error { return ts.catalog.putKeyFirst(p, key) })
+		if err != nil {
+			return err
+		}
+
+		result.Warnings = whoLacksKey(ts.unsyncedNodes(ctx), others)
+		return nil
+	})
+	return result, err
 }
 
 // acceptNewKey returns the key that the user means by text, if it can replace keyInUse.

@@ -53,20 +53,30 @@ func (rs *Restorer) RestoreBackup(ctx context.Context, guestName string, o api.B
 	if err := cmp.Or(rs.checkRestoreName(found, o.As), rs.checkRestoreCanStart(found, o), rs.checkUnlocked(ctx, found, o)); err != nil {
 		return work, err
 	}
-	creates := o.As != "" || rs.Guests.Get(found.VM) == nil
-	if creates {
-		if err := rs.cloner.CheckHostLabels(cmp.Or(o.As, found.Spec.Name), found.Spec, o.Force); err != nil {
-			return work, err
-		}
-		var op *guest.Creation
-		ctx, op = rs.Guests.BeginCreation(ctx, operation.Create, cmp.Or(o.As, found.Spec.Name))
-		defer op.End()
+	if o.As == "" && rs.Guests.Get(found.VM) != nil {
+		return rs.restoreAndRecord(ctx, found, o, false, warnings, progress)
+	}
+
+	name := cmp.Or(o.As, found.Spec.Name)
+	if err := rs.cloner.CheckHostLabels(name, found.Spec, o.Force); err != nil {
+		return work, err
+	}
+	err = rs.Guests.DoCreation(ctx, operation.Create, name, func(ctx context.Context, op *guest.Creation) error {
 		op.Params.Starts, op.Params.Force = o.Start, o.Force
 		op.Params.Target, op.Params.Backup = found.target.Name, found.ID
 		if o.As == "" {
 			op.Params.FormerName = found.Spec.Name
 		}
-	}
+		work, err = rs.restoreAndRecord(ctx, found, o, true, warnings, progress)
+		return err
+	})
+	return work, err
+}
+
+// restoreAndRecord restores a backup that has passed its checks, and records the result in the schedules and in the target.
+func (rs *Restorer) restoreAndRecord(ctx context.Context, found storedBackup, o api.BackupRestoreOptions, creates bool, warnings []string,
+	progress func(api.BackupProgress),
+) (work api.BackupProgress, err error) {
 	if creates && o.As == "" {
 		more, err := rs.targets.gateIfReplicated(ctx, found)
 		if err != nil {

@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/guest"
 	"vmctl/node/offsite"
+	"vmctl/node/operation"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/snapshots"
 	"vmctl/node/service/snapshots/snapshotstest"
@@ -31,7 +33,10 @@ func restoreOnEmptyHost(t *testing.T, isInstant bool) shop {
 
 	var err error
 	if isInstant {
-		_, err = cloner.CreateForInstantRestore(t.Context(), backup, store, "till", true, false)
+		err = s.Guests.DoCreation(t.Context(), operation.Create, "till", func(ctx context.Context, op *guest.Creation) error {
+			_, err := cloner.CreateForInstantRestore(ctx, op, backup, store, true, false)
+			return err
+		})
 	} else {
 		_, err = cloner.RecreateDeletedGuest(t.Context(), backup.ID, "till", api.RestoreOptions{}, func(api.SnapshotProgress) {})
 	}

@@ -13,6 +13,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/guest"
 	"vmctl/node/offsite"
 	"vmctl/node/operation"
 	"vmctl/node/service"
@@ -36,12 +37,22 @@ func (s *Service) Test(ctx context.Context, guestName, site string, o api.DRTest
 	if err != nil {
 		return work, err
 	}
+
+	err = s.Guests.DoOnHost(ctx, operation.RecoveryTest, func(_ context.Context, op *guest.HostOperation) error {
+		work, err = s.startTestGuests(ctx, op, list, chosen, o, work, onProgress)
+		return err
+	})
+	return work, err
+}
+
+// startTestGuests starts an isolated copy of each candidate, and removes the copies unless the user wants to keep them.
+func (s *Service) startTestGuests(ctx context.Context, op *guest.HostOperation, list []candidate, chosen choices, o api.DRTestOptions,
+	work api.DRProgress, onProgress func(api.DRProgress),
+) (_ api.DRProgress, err error) {
 	// Each creation is a stored operation too, so it gets a job of its own.
 	creating := func() context.Context {
 		return operation.WithJob(ctx, operation.Job{ID: operation.NewJobID(), User: operation.JobOf(ctx).User})
 	}
-	_, op := s.Guests.BeginOnHost(ctx, operation.RecoveryTest)
-	defer op.End()
 	var test operation.RecoveryTestParams
 	var copies []snapshot.Snapshot
 	var arrivals []snapshots.Arrival

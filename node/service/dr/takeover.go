@@ -10,6 +10,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/guest"
 	"vmctl/node/offsite"
 	"vmctl/node/operation"
 	"vmctl/node/service"
@@ -204,15 +205,20 @@ func (st standing) checkUUIDIsOurs() error {
 
 // restoreInstantly creates a guest with the snapshot's name and UUID, which streams its disks from the point while it runs.
 func (s *Service) restoreInstantly(ctx context.Context, store *snapshot.Store, snap snapshot.Snapshot, site string, starts bool) ([]string, error) {
-	ctx, op := s.Guests.BeginCreation(ctx, operation.Create, snap.Spec.Name)
-	defer op.End()
-	op.InstantRestore, op.RequiredUUID = snapshots.StreamFrom(snap, storeName(site)), snap.VM
-	op.Params.Starts, op.Params.Force = starts, true // the checks came before the commit point
-	v, err := s.Cloner.CreateForInstantRestore(ctx, snap, store, snap.Spec.Name, true, true)
-	if err == nil && starts {
-		if _, err = s.Power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: true}); err != nil {
-			err = snapshots.NotStartedError(v.Name, err)
+	var v api.VM
+	err := s.Guests.DoCreation(ctx, operation.Create, snap.Spec.Name, func(ctx context.Context, op *guest.Creation) (err error) {
+		op.InstantRestore, op.RequiredUUID = snapshots.StreamFrom(snap, storeName(site)), snap.VM
+		op.Params.Starts, op.Params.Force = starts, true // the checks came before the commit point
+		v, err = s.Cloner.CreateForInstantRestore(ctx, op, snap, store, true, true)
+		if err != nil || !starts {
+			return err
 		}
-	}
+
+		_, err = s.Power.Act(ctx, v.UUID, api.Start, api.LifecycleOptions{Force: true})
+		if err != nil {
+			return snapshots.NotStartedError(v.Name, err)
+		}
+		return nil
+	})
 	return v.Warnings, err
 }

@@ -114,17 +114,23 @@ type creation struct {
 
 // create creates a guest in five steps: claim, prepare, admit, provision and register. If writeDisks is not nil, it is called
 // to write the disks before the guest is registered.
-func (c *Creator) create(ctx context.Context, spec specs.Spec, opts createOptions, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
-	ctx, op := c.Guests.BeginCreation(ctx, operation.Create, spec.Name)
-	defer op.End()
-	n := &creation{createOptions: opts, op: op, spec: spec, requestedNICs: spec.NICs}
+func (c *Creator) create(ctx context.Context, spec specs.Spec, opts createOptions, writeDisks func(context.Context, vm.Layout) error) (v api.VM, err error) {
+	err = c.Guests.DoCreation(ctx, operation.Create, spec.Name, func(ctx context.Context, op *guest.Creation) error {
+		v, err = c.build(ctx, &creation{createOptions: opts, op: op, spec: spec, requestedNICs: spec.NICs}, writeDisks)
+		return err
+	})
+	return v, err
+}
+
+// build takes a new guest from its spec to its first record.
+func (c *Creator) build(ctx context.Context, n *creation, writeDisks func(context.Context, vm.Layout) error) (api.VM, error) {
 	host, unclaim, err := c.claim(ctx, n)
 	if err != nil {
 		return api.VM{}, err
 	}
 	defer unclaim()
-	if op.RequiredUUID != "" && n.spec.UUID != op.RequiredUUID {
-		return api.VM{}, api.Errorf(api.Conflict, "create %s: its UUID is not free yet", spec.Name)
+	if n.op.RequiredUUID != "" && n.spec.UUID != n.op.RequiredUUID {
+		return api.VM{}, api.Errorf(api.Conflict, "create %s: its UUID is not free yet", n.spec.Name)
 	}
 	if err := c.prepare(ctx, n, host); err != nil {
 		return api.VM{}, err

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"vmctl/node/api"
+	"vmctl/node/guest"
 	"vmctl/node/operation"
 	"vmctl/vm/specs"
 )
@@ -16,9 +17,15 @@ type Launcher struct {
 }
 
 // CreateAndStart implements api.GuestLauncher. A guest that fails to start remains created.
-func (l Launcher) CreateAndStart(ctx context.Context, spec specs.Spec, skipAdmission bool) (api.VM, error) {
-	ctx, op := l.Creator.Guests.BeginCreation(ctx, operation.Create, spec.Name)
-	defer op.End()
+func (l Launcher) CreateAndStart(ctx context.Context, spec specs.Spec, skipAdmission bool) (v api.VM, err error) {
+	err = l.Creator.Guests.DoCreation(ctx, operation.Create, spec.Name, func(ctx context.Context, op *guest.Creation) error {
+		v, err = l.launch(ctx, op, spec, skipAdmission)
+		return err
+	})
+	return v, err
+}
+
+func (l Launcher) launch(ctx context.Context, op *guest.Creation, spec specs.Spec, skipAdmission bool) (api.VM, error) {
 	op.Params.Starts, op.Params.Force = true, skipAdmission
 	created, err := l.Creator.Create(ctx, spec, skipAdmission)
 	if err != nil {

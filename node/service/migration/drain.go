@@ -141,16 +141,25 @@ func (d *Drainer) Maintenance(ctx context.Context, enable bool) (api.Maintenance
 	return d.maintain(ctx, enable, false)
 }
 
-func (d *Drainer) maintain(ctx context.Context, enable, withReplicas bool) (api.MaintenanceResult, error) {
-	report := api.MaintenanceResult{Node: d.Node, On: enable, Moved: []string{}, Stay: []api.UnmigratedGuest{}, Stopped: []api.UnmigratedGuest{}}
-	if enable {
-		var op *guest.HostOperation
-		ctx, op = d.Guests.BeginOnHost(ctx, operation.Drain)
-		defer op.End()
-		if err := op.Store(operation.NoParams{}); err != nil {
-			return api.MaintenanceResult{}, err
-		}
+func (d *Drainer) maintain(ctx context.Context, enable, withReplicas bool) (report api.MaintenanceResult, err error) {
+	if !enable {
+		return d.applyMaintenance(ctx, false, withReplicas)
 	}
+
+	err = d.Guests.DoOnHost(ctx, operation.Drain, func(ctx context.Context, op *guest.HostOperation) error {
+		err := op.Store(operation.NoParams{})
+		if err != nil {
+			return err
+		}
+		report, err = d.applyMaintenance(ctx, true, withReplicas)
+		return err
+	})
+	return report, err
+}
+
+// applyMaintenance stores the maintenance flag, and drains the node if it is set.
+func (d *Drainer) applyMaintenance(ctx context.Context, enable, withReplicas bool) (api.MaintenanceResult, error) {
+	report := api.MaintenanceResult{Node: d.Node, On: enable, Moved: []string{}, Stay: []api.UnmigratedGuest{}, Stopped: []api.UnmigratedGuest{}}
 	if err := d.setMaintenance(enable, withReplicas); err != nil {
 		return api.MaintenanceResult{}, err
 	}

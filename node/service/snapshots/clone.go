@@ -13,6 +13,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/guest"
 	"vmctl/node/operation"
 	"vmctl/vm/cloudinit"
 	"vmctl/vm/specs"
@@ -42,8 +43,17 @@ func (c *Cloner) CloneGuest(ctx context.Context, guestName string, options api.C
 	if err := c.checkDestination(options); err != nil {
 		return work, err
 	}
-	ctx, op := c.Guests.BeginCreation(ctx, operation.Clone, options.Name)
-	defer op.End()
+
+	err = c.Guests.DoCreation(ctx, operation.Clone, options.Name, func(ctx context.Context, op *guest.Creation) error {
+		work, err = c.cloneThroughSnapshot(ctx, op, g, options, progress)
+		return err
+	})
+	return work, err
+}
+
+func (c *Cloner) cloneThroughSnapshot(ctx context.Context, op *guest.Creation, g *guest.Guest, options api.CloneOptions,
+	progress func(api.SnapshotProgress),
+) (work api.SnapshotProgress, err error) {
 	name := TemporarySnapshotName(op.Stored().Header)
 	op.Params.TemporarySnapshot = name
 	if err := op.Store(); err != nil {
@@ -120,8 +130,18 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	}
 	spec, unfiltered := withCloneFilters(spec, options.IP)
 	work.Warnings = append(work.Warnings, unfiltered...)
-	ctx, op := c.Guests.BeginCreation(ctx, operation.Clone, options.Name)
-	defer op.End()
+
+	err = c.Guests.DoCreation(ctx, operation.Clone, options.Name, func(ctx context.Context, op *guest.Creation) error {
+		work, err = c.createClone(ctx, op, vmName, snap, spec, options, work, progress)
+		return err
+	})
+	return work, err
+}
+
+// createClone creates a guest with the given spec from a snapshot of vmName, and starts or delivers it as the options say.
+func (c *Cloner) createClone(ctx context.Context, op *guest.Creation, vmName string, snap storedSnapshot, spec specs.Spec, options api.CloneOptions,
+	work api.SnapshotProgress, progress func(api.SnapshotProgress),
+) (_ api.SnapshotProgress, err error) {
 	if options.Node != c.Node {
 		op.Params.Destination = options.Node
 	}

@@ -100,8 +100,19 @@ func (c *Cloner) RecreateDeletedGuest(ctx context.Context, snapshotID, name stri
 	if err != nil {
 		return work, err
 	}
-	ctx, op := c.Guests.BeginCreation(ctx, operation.Create, name)
-	defer op.End()
+
+	err = c.Guests.DoCreation(ctx, operation.Create, name, func(ctx context.Context, op *guest.Creation) error {
+		work, err = c.recreate(ctx, op, snap, original, uuidFree, options, progress)
+		return err
+	})
+	return work, err
+}
+
+// recreate creates the guest of a snapshot, and resumes it if it can. original is the snapshot's record before any resizing.
+func (c *Cloner) recreate(ctx context.Context, op *guest.Creation, snap storedSnapshot, original snapshot.Record, uuidFree bool,
+	options api.RestoreOptions, progress func(api.SnapshotProgress),
+) (work api.SnapshotProgress, err error) {
+	name := original.Spec.Name
 	id, err := c.chooseUUID(op, snap.Record, uuidFree)
 	if err != nil {
 		return work, err
@@ -264,7 +275,7 @@ func (c *Cloner) startFromMemory(ctx context.Context, g *guest.Guest, op *guest.
 // The caller must serve each disk's exports there. The guest is unprotected until all blocks
 // have been streamed. With sameIdentity, the guest keeps the snapshot's UUID and MAC addresses, as
 // in RecreateDeletedGuest.
-func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snapshot, store *snapshot.Store, guestName string,
+func (c *Cloner) CreateForInstantRestore(ctx context.Context, op *guest.Creation, snap snapshot.Snapshot, store *snapshot.Store,
 	sameIdentity, skipAdmission bool,
 ) (v api.VM, err error) {
 	if err := snap.CheckDisksMatchSpec(); err != nil {
@@ -281,7 +292,7 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snap
 		return v, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	spec, err := cloneSpec(ctx, storedSnapshot{Snapshot: snap, store: store}, guestName, dir)
+	spec, err := cloneSpec(ctx, storedSnapshot{Snapshot: snap, store: store}, op.Params.Name, dir)
 	if err != nil {
 		return v, err
 	}
@@ -294,8 +305,6 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, snap snapshot.Snap
 	} else {
 		spec, unfiltered = withCloneFilters(spec, nil)
 	}
-	ctx, op := c.Guests.BeginCreation(ctx, operation.Create, guestName)
-	defer op.End()
 	if sameIdentity {
 		spec.UUID, err = c.chooseUUID(op, snap.Record, uuidFree)
 		if err != nil {

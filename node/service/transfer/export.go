@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"sync"
 	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/guest"
 	"vmctl/node/operation"
 	"vmctl/node/service"
 	"vmctl/node/service/snapshots"
@@ -80,11 +80,25 @@ func (e *Exporter) export(ctx context.Context, name string, file *repository.Tar
 	progress func(api.ImportExportProgress),
 ) (work api.ImportExportProgress, err error) {
 	work.Path = o.Path
-	from, snap, cleanup, err := e.snapshotForExport(ctx, name, o, func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) })
-	if err != nil {
-		return work, err
+	err = e.withSnapshot(ctx, name, o, reportTo(&work, progress), func(from *snapshot.Store, snap snapshot.Snapshot) error {
+		work.SnapshotWork = api.SnapshotProgress{VM: name, Snapshot: snap.Name, Phase: api.ExportWriting, TotalBytes: snap.Bytes}
+		work, err = writeArchive(ctx, file, from, snap, work, progress)
+		return err
+	})
+	return work, err
+}
+
+// reportTo passes a snapshot's progress on as a part of work.
+func reportTo(work *api.ImportExportProgress, progress func(api.ImportExportProgress)) func(api.SnapshotProgress) {
+	return func(update api.SnapshotProgress) {
+		work.SnapshotWork = update
+		progress(*work)
 	}
-	defer func() { err = errors.Join(err, cleanup()) }()
+}
+
+func writeArchive(ctx context.Context, file *repository.TarArchive, from *snapshot.Store, snap snapshot.Snapshot,
+	work api.ImportExportProgress, progress func(api.ImportExportProgress),
+) (api.ImportExportProgress, error) {
 	repo, err := repository.Open(ctx, file, repository.Options{Exclusive: true})
 	if errors.Is(err, repository.ErrNotFound) || errors.Is(err, repository.ErrUnreachable) {
 		repo, err = repository.Init(ctx, file, repository.Options{Exclusive: true})
@@ -92,7 +106,6 @@ func (e *Exporter) export(ctx context.Context, name string, file *repository.Tar
 	if err != nil {
 		return work, err
 	}
-	work.SnapshotWork = api.SnapshotProgress{VM: name, Snapshot: snap.Name, Phase: api.ExportWriting, TotalBytes: snap.Bytes}
 	progress(work)
 	copied, err := from.Copy(ctx, snap, snapshot.NewStore(repo), func(read int64) {
 		update := work
@@ -103,46 +116,46 @@ func (e *Exporter) export(ctx context.Context, name string, file *repository.Tar
 	return work, err
 }
 
-// snapshotForExport returns the snapshot that the options name, or takes a temporary snapshot.
-// cleanup removes the temporary snapshot.
-func (e *Exporter) snapshotForExport(ctx context.Context, name string, o api.ExportOptions,
-	progress func(api.SnapshotProgress),
-) (from *snapshot.Store, snap snapshot.Snapshot, cleanup func() error, err error) {
-	var info api.Snapshot
-	cleanup = func() error { return nil }
-	if o.Snapshot != "" {
-		info, err = e.snapshots.ShowSnapshot(ctx, name, o.Snapshot)
-	} else {
-		info, cleanup, err = e.takeTemporarySnapshot(ctx, name, o, progress)
+// withSnapshot calls use with the snapshot that the options name, or with a temporary one.
+func (e *Exporter) withSnapshot(ctx context.Context, name string, o api.ExportOptions, progress func(api.SnapshotProgress),
+	use func(*snapshot.Store, snapshot.Snapshot) error,
+) error {
+	useByID := func(id string) error {
+		from, snap, err := findLocal(ctx, e.snapshots.Local, id)
+		if err != nil {
+			return err
+		}
+		return use(from, snap)
 	}
+
+	if o.Snapshot == "" {
+		return e.withTemporarySnapshot(ctx, name, o, progress, useByID)
+	}
+	info, err := e.snapshots.ShowSnapshot(ctx, name, o.Snapshot)
 	if err != nil {
-		return nil, snap, cleanup, err
+		return err
 	}
-	if from, snap, err = findLocal(ctx, e.snapshots.Local, info.ID); err != nil {
-		err = errors.Join(err, cleanup())
-	}
-	return from, snap, cleanup, err
+	return useByID(info.ID)
 }
 
-func (e *Exporter) takeTemporarySnapshot(ctx context.Context, name string, o api.ExportOptions,
-	progress func(api.SnapshotProgress),
-) (_ api.Snapshot, cleanup func() error, err error) {
-	ctx, op := e.Guests.BeginOnHost(ctx, operation.Export)
-	options := api.SnapshotOptions{Description: "being exported", NoMemory: o.NoMemory, ExpiresSeconds: snapshots.TemporaryTTL.Seconds(), Passing: true}
-	var taken api.SnapshotProgress
-	options.Name = snapshots.TemporarySnapshotName(op.Header())
-	err = op.Store(operation.ExportParams{Name: name, TemporarySnapshot: options.Name})
-	if err == nil {
-		taken, err = e.snapshots.TakeSnapshot(ctx, name, options, progress)
-	}
-	if err != nil {
-		op.End()
-		return api.Snapshot{}, func() error { return nil }, err
-	}
-	return *taken.Result, sync.OnceValue(func() error {
-		defer op.End()
-		return e.snapshots.RemoveSnapshot(context.WithoutCancel(ctx), name, taken.Result.ID)
-	}), nil
+func (e *Exporter) withTemporarySnapshot(ctx context.Context, name string, o api.ExportOptions, progress func(api.SnapshotProgress),
+	use func(id string) error,
+) error {
+	return e.Guests.DoOnHost(ctx, operation.Export, func(ctx context.Context, op *guest.HostOperation) error {
+		options := api.SnapshotOptions{Description: "being exported", NoMemory: o.NoMemory, ExpiresSeconds: snapshots.TemporaryTTL.Seconds(), Passing: true}
+		options.Name = snapshots.TemporarySnapshotName(op.Header())
+		err := op.Store(operation.ExportParams{Name: name, TemporarySnapshot: options.Name})
+		if err != nil {
+			return err
+		}
+		taken, err := e.snapshots.TakeSnapshot(ctx, name, options, progress)
+		if err != nil {
+			return err
+		}
+
+		err = use(taken.Result.ID)
+		return errors.Join(err, e.snapshots.RemoveSnapshot(context.WithoutCancel(ctx), name, taken.Result.ID))
+	})
 }
 
 func archivePreamble(name, uuid string) string {

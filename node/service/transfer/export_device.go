@@ -51,18 +51,15 @@ func (e *Exporter) exportDevice(ctx context.Context, g *guest.Guest, o api.Expor
 		return work, api.Errorf(api.Conflict, "%s: the device has changed since it was shown to you", op).WithHint("Check the device again.")
 	}
 	o.Disk = name
-	j, work, cleanup, err := e.beginExport(ctx, g, o, progress)
-	if err != nil {
-		return work, err
-	}
-	defer func() { err = errors.Join(err, cleanup()) }()
+	work, err = e.runExportJob(ctx, g, o, progress, func(j *exportJob) error {
+		if err := j.writeDevice(ctx, name, device); err != nil {
+			return fmt.Errorf("%s: %w", op, err)
+		}
+		e.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("disk %s of %s was written to %s", name, g.Name(), device.Path))
+		return nil
+	})
 	work.Device = info
-	if err := j.writeDevice(ctx, name, device); err != nil {
-		return work, fmt.Errorf("%s: %w", op, err)
-	}
-	e.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("disk %s of %s was written to %s", name, g.Name(), device.Path))
-	work.Phase, work.Progress = api.SnapshotDone, 1
-	return work, nil
+	return work, err
 }
 
 // tailWipeSize is how many bytes are zeroed at the end of a device that is larger than the guest's

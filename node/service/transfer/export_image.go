@@ -53,18 +53,19 @@ func (e *Exporter) exportImage(ctx context.Context, g *guest.Guest, o api.Export
 			return work, err
 		}
 	}
-	j, work, cleanup, err := e.beginExport(ctx, g, o, progress)
-	if err != nil {
-		return work, err
-	}
-	defer func() { err = errors.Join(err, cleanup()) }()
+	return e.runExportJob(ctx, g, o, progress, func(j *exportJob) error { return j.writeImage(ctx, diskName, o) })
+}
+
+// writeImage writes the file under a temporary name, and renames it once it is complete.
+func (j *exportJob) writeImage(ctx context.Context, diskName string, o api.ExportOptions) (err error) {
+	op := "export " + j.name
 	part := o.Path + ".part"
 	file, err := os.OpenFile(part, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600) // nothing in these formats proves that vmctl wrote an existing file
 	if errors.Is(err, fs.ErrExist) {
 		err = repository.ErrPartialExists
 	}
 	if err != nil {
-		return work, fileError(op, o.Path, err)
+		return fileError(op, o.Path, err)
 	}
 	durable.BypassNFSCache(file)
 	defer func() {
@@ -75,8 +76,8 @@ func (e *Exporter) exportImage(ctx context.Context, g *guest.Guest, o api.Export
 	defer file.Close()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if disk.OnSameFileSystem(filepath.Dir(o.Path), e.StateDir) {
-		defer watchTransferSpace(ctx, e.StateDir, cancel)()
+	if disk.OnSameFileSystem(filepath.Dir(o.Path), j.StateDir) {
+		defer watchTransferSpace(ctx, j.StateDir, cancel)()
 	}
 	switch o.Format {
 	case api.ExportOVA:
@@ -93,11 +94,10 @@ func (e *Exporter) exportImage(ctx context.Context, g *guest.Guest, o api.Export
 		err = renameNoReplace(part, o.Path)
 	}
 	if err != nil {
-		return work, fileError(op, o.Path, abortCauseOr(ctx, err))
+		return fileError(op, o.Path, abortCauseOr(ctx, err))
 	}
-	e.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("%s was exported to %s", g.Name(), o.Path))
-	work.Phase, work.Progress = api.SnapshotDone, 1
-	return work, nil
+	j.Journal.Record(events.Info, "guest-exported", j.name, fmt.Sprintf("%s was exported to %s", j.name, o.Path))
+	return nil
 }
 
 // renameNoReplace durably renames part to path. It fails if path exists.
@@ -115,31 +115,33 @@ func renameNoReplace(part, path string) error {
 	return disk.SyncDirectory(filepath.Dir(path))
 }
 
-// beginExport returns a job for the snapshot that the options name, or for a new snapshot without
-// memory. cleanup removes the new snapshot.
-func (e *Exporter) beginExport(ctx context.Context, g *guest.Guest, o api.ExportOptions,
-	progress func(api.ImportExportProgress),
-) (j *exportJob, work api.ImportExportProgress, cleanup func() error, err error) {
+// runExportJob calls write with a job for the snapshot that the options name, or for a temporary snapshot without memory.
+func (e *Exporter) runExportJob(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ImportExportProgress),
+	write func(*exportJob) error,
+) (work api.ImportExportProgress, err error) {
 	work.Path, o.NoMemory = o.Path, true
-	from, snap, cleanup, err := e.snapshotForExport(ctx, g.Name(), o, func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) })
-	if err != nil {
-		return nil, work, cleanup, err
-	}
-	work.SnapshotWork, work.Guest = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.ExportWriting}, exportedGuestView(snap)
-	work.Guest.Memory, work.Warnings = false, portabilityWarnings(snap.Spec)
-	for i, d := range snap.Disks {
-		onBoard := i < len(snap.Spec.Disks) && snap.Spec.Disks[i].IsFirmwareOrTPM()
-		if onBoard || o.Disk != "" && o.Disk != d.Name {
-			continue
+	err = e.withSnapshot(ctx, g.Name(), o, reportTo(&work, progress), func(from *snapshot.Store, snap snapshot.Snapshot) error {
+		work.SnapshotWork, work.Guest = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.ExportWriting}, exportedGuestView(snap)
+		work.Guest.Memory, work.Warnings = false, portabilityWarnings(snap.Spec)
+		for i, d := range snap.Disks {
+			onBoard := i < len(snap.Spec.Disks) && snap.Spec.Disks[i].IsFirmwareOrTPM()
+			if onBoard || o.Disk != "" && o.Disk != d.Name {
+				continue
+			}
+			size, err := from.DiskDataSize(ctx, snap.Key, d.Name)
+			if err != nil {
+				return err
+			}
+			work.TotalBytes += size
 		}
-		size, err := from.DiskDataSize(ctx, snap.Key, d.Name)
-		if err != nil {
-			return nil, work, nil, errors.Join(err, cleanup())
-		}
-		work.TotalBytes += size
+		progress(work)
+
+		return write(&exportJob{Exporter: e, name: g.Name(), store: from, snap: snap, meter: newProgressMeter(progress, work, api.ExportWriting)})
+	})
+	if err == nil {
+		work.Phase, work.Progress = api.SnapshotDone, 1
 	}
-	progress(work)
-	return &exportJob{Exporter: e, name: g.Name(), store: from, snap: snap, meter: newProgressMeter(progress, work, api.ExportWriting)}, work, cleanup, nil
+	return work, err
 }
 
 // portabilityWarnings returns a warning for each setting that the guest may need to boot, but that

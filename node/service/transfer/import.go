@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"vmctl/node/api"
+	"vmctl/node/guest"
 	"vmctl/node/operation"
 	"vmctl/node/service"
 	"vmctl/node/service/guests"
@@ -37,8 +38,16 @@ func NewImporter(base service.Base, snapshots *snapshots.Service, cloner *snapsh
 // ImportGuest creates a guest from an export file, from another hypervisor's files or from a
 // running machine.
 func (im *Importer) ImportGuest(ctx context.Context, o api.ImportOptions, progress func(api.ImportExportProgress)) (work api.ImportExportProgress, err error) {
-	ctx, op := im.Guests.BeginCreation(ctx, operation.Import, o.Name)
-	defer op.End()
+	err = im.Guests.DoCreation(ctx, operation.Import, o.Name, func(ctx context.Context, op *guest.Creation) error {
+		work, err = im.importFromPath(ctx, op, o, progress)
+		return err
+	})
+	return work, err
+}
+
+func (im *Importer) importFromPath(ctx context.Context, op *guest.Creation, o api.ImportOptions,
+	progress func(api.ImportExportProgress),
+) (work api.ImportExportProgress, err error) {
 	op.Params.Starts, op.Params.Force = o.Start, o.Force
 	if strings.HasPrefix(o.Path, "ssh://") {
 		return im.importMachine(ctx, o, progress)

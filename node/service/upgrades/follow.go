@@ -31,12 +31,15 @@ func (s *Service) Run(ctx context.Context) {
 		if err != nil || !hasWork(f) || s.hasOperation() {
 			return
 		}
-		_, op := s.Guests.BeginOnHost(operation.WithJob(ctx, operation.Job{ID: f.Plan.ID, User: f.Plan.User}), operation.Upgrade)
-		defer op.End()
-		if err := op.Store(operation.NoParams{}); err != nil { // the first step will fail likewise, and halt the plan
-			s.Log.Warn("cannot store the upgrade", "error", err)
-		}
-		s.follow(ctx)
+
+		job := operation.Job{ID: f.Plan.ID, User: f.Plan.User}
+		_ = s.Guests.DoOnHost(operation.WithJob(ctx, job), operation.Upgrade, func(_ context.Context, op *guest.HostOperation) error {
+			if err := op.Store(operation.NoParams{}); err != nil { // the first step will fail likewise, and halt the plan
+				s.Log.Warn("cannot store the upgrade", "error", err)
+			}
+			s.follow(ctx)
+			return nil
+		})
 	})
 }
 
