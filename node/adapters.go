@@ -17,6 +17,7 @@ import (
 	"vmctl/node/service/storage"
 	"vmctl/node/service/transfer"
 	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
 )
 
 // The API's released interfaces group their calls differently from the services. These types regroup them.
@@ -118,6 +119,30 @@ func (a agentForGuests) OpenBackupStore(ctx context.Context, target string) (*sn
 func (a agentForGuests) RestoreLatestSnapshot(uuid string, before time.Time) {
 	a.n.tasks.Go(func() { a.n.restorer.RollBackCrashedGuest(a.ctx, uuid, before) })
 }
+
+// otherSites gives disaster recovery to the components on which it is built.
+type otherSites struct{ n *Node }
+
+func (o otherSites) Copies() []api.DRGuest { return o.n.sites.Copies() }
+
+func (o otherSites) CopyOf(uuid string) *api.DRGuest { return o.n.sites.CopyOf(uuid) }
+
+func (o otherSites) SourceOfToken(token string) string { return o.n.sites.SourceOfToken(token) }
+
+func (o otherSites) OpenStore(ctx context.Context, name string) (*snapshot.Store, error) {
+	return o.n.sites.OpenStore(ctx, name)
+}
+
+func (o otherSites) OpenedStores() map[string]*snapshot.Store { return o.n.sites.OpenedStores() }
+
+func (o otherSites) ReadSpare(ctx context.Context, ref repository.BlockRef) ([]byte, error) {
+	return o.n.sites.ReadSpare(ctx, ref)
+}
+
+// siteDescriber implements events.SiteDescriber.
+type siteDescriber struct{ n *Node }
+
+func (s siteDescriber) DescribeSite(ctx context.Context) string { return s.n.status.DescribeSite(ctx) }
 
 // powerAPI makes a guest's pending changes before a user starts it.
 type powerAPI struct {

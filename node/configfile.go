@@ -185,7 +185,7 @@ func CheckConfigFile(path string, applyFlags func(*Config)) error {
 	if _, _, err := config.memoryLimits(host.Memory); err != nil {
 		return err
 	}
-	notifier, err := events.NewNotifier(config.Notify, config.Log)
+	notifier, err := events.NewNotifier(config.Notify, nil, config.Log)
 	if err != nil {
 		return err
 	}

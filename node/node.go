@@ -21,12 +21,15 @@ import (
 	"vmctl/node/monitor"
 	"vmctl/node/records"
 	"vmctl/node/service"
+	"vmctl/node/service/backup"
 	"vmctl/node/service/components"
 	"vmctl/node/service/devices"
+	"vmctl/node/service/dr"
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/membership"
 	"vmctl/node/service/migration"
 	"vmctl/node/service/snapshots"
+	"vmctl/node/service/status"
 	"vmctl/node/service/storage"
 	"vmctl/node/task"
 	"vmctl/node/transport"
@@ -57,6 +60,9 @@ type Node struct {
 	tiebreaker  *membership.Tiebreaker
 	drainer     *migration.Drainer
 	restorer    *snapshots.Restorer
+	status      *status.Service
+	spares      *backup.Spares
+	sites       *dr.Service
 
 	components  components.Services
 	backend     api.Backend
@@ -190,12 +196,11 @@ func (n *Node) runTasks(ctx context.Context, peerSockets cluster.Sockets) {
 	links := n.base.Peers.NewLeaseLinks(ctx)
 	n.handlers[lease.ConnectionPurpose] = n.base.Peers.AfterVetting(links.Serve)
 	n.handlers[vote.PurposeVote] = n.base.Peers.AfterVetting(n.handlers[vote.PurposeVote])
-	n.core.CountVote = n.base.Peers.CountVote
 	n.handlers[cluster.ConnPurposeDirectory] = n.base.Peers.ServeDirectory
 	n.runService(n.base.Peers.SearchLostNodes, n.membership.WatchStanding, n.membership.MaintainEtcd)
 	n.runService(n.drainer.RunSpaceEvacuation, n.drainer.CompleteOrphanedShutdown)
 	handlers := lease.Handlers{
-		Guests: n.membership.GuestActions(), Send: links.Send, OnNotice: n.leaseAlarms.OnNotice,
+		Guests: n.membership.GuestActions(), Send: links.Send, OnNotice: n.leaseAlarms.OnNotice, CountVote: n.base.Peers.CountVote,
 		Fence: func(order ha.Fence) {
 			if n.membership.MayFence() {
 				n.tasks.Go(func() { n.tiebreaker.FencePeer(ctx, order) })

@@ -50,6 +50,7 @@ import (
 	"vmctl/node/vote"
 	"vmctl/node/web"
 	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/hostdev"
@@ -66,7 +67,7 @@ func (n *Node) wire(ctx context.Context) (err error) {
 	if n.base.Self, err = cluster.RecordAgentStart(n.db, n.config.Name); err != nil {
 		return err
 	}
-	if n.notifier, err = events.NewNotifier(n.config.Notify, n.log); err != nil {
+	if n.notifier, err = events.NewNotifier(n.config.Notify, siteDescriber{n}, n.log); err != nil {
 		return api.Errorf(api.Usage, "start the agent: %v", err).WithHint("See `notify` in the config file.")
 	}
 	if err := n.notifier.SetupError(); err != nil && n.config.Mistake == "" {
@@ -130,14 +131,12 @@ type parts struct {
 	reporter   *membership.Reporter
 	topology   *topology.Service
 	viewer     *status.Viewer
-	status     *status.Service
 	creator    *guests.Creator
 	editor     *guests.Editor
 	diskEditor *disks.Editor
 	power      *guests.Power
 	remover    *guests.Remover
 	targets    *backup.Targets
-	console    *web.Server
 	snapshots  *snapshots.Service
 	cloner     *snapshots.Cloner
 }
@@ -211,7 +210,8 @@ func (n *Node) wirePlatform(ctx context.Context, p *parts) (err error) {
 	p.platform.Jail, p.platform.JailPaths = config.Jail == nil || *config.Jail, config.JailPaths
 	n.sandboxTools(p.platform)
 	p.platform.LocateDevice = func(uuid, name string) (hostdev.Location, error) { return n.devices.Locate(uuid, name) }
-	p.store = snapshot.NewLocalStore(filepath.Join(config.StateDir, "snapshots"))
+	findSpare := func(ctx context.Context, ref repository.BlockRef) ([]byte, error) { return n.spares.Find(ctx, ref) }
+	p.store = snapshot.NewLocalStoreWithSpares(filepath.Join(config.StateDir, "snapshots"), findSpare)
 	n.run(p.watchdog.Run)
 	return nil
 }
@@ -220,8 +220,7 @@ func (n *Node) wirePlatform(ctx context.Context, p *parts) (err error) {
 func (n *Node) wireGuests(ctx context.Context, p *parts) error {
 	config, peers := n.config, n.base.Peers
 	p.catalog = backup.NewCatalog(n.db, peers)
-	p.repos = backup.NewRepositories(p.catalog, p.store)
-	p.repos.Links = peers.LinkShares()
+	p.repos = backup.NewRepositories(p.catalog, p.store, peers.LinkShares(), otherSites{n}.OpenStore)
 	p.planner = guest.NewStartPlanner(config.Name, peers, n.base.Journal, n.base.Alarms)
 	deps := guest.NodeDeps{
 		Name: config.Name, StateDir: config.StateDir, RuntimeDir: config.RuntimeDir, RAMDir: config.RAMDir,
@@ -229,6 +228,7 @@ func (n *Node) wireGuests(ctx context.Context, p *parts) error {
 		Host: p.host.Host, Platform: p.platform, QEMU: p.qemu, RAMBudget: p.host.budget, Pools: p.pools, Snapshots: p.store,
 		DB: n.db, Log: n.log, Journal: n.base.Journal, Alarms: n.base.Alarms,
 		Core: n.core, Peers: peers, Planner: p.planner, Agent: agentForGuests{n, ctx, p.repos}, WatchGuard: p.watchdog.WatchGuard,
+		StartGate: func() guest.StartGate { return n.sites },
 	}
 	if config.Fence != nil {
 		deps.PowerOffPeer = config.Fence.SharedPowerOff(n.log)
@@ -237,7 +237,7 @@ func (n *Node) wireGuests(ctx context.Context, p *parts) error {
 	n.base.Guests = manager
 	n.prober = monitor.NewProber(n.base, n.core)
 	maps.Copy(n.handlers, manager.ReplicationHandlers())
-	n.run(manager.Run, manager.ExpirePostCopyMemory, n.prober.Run, func(ctx context.Context) { p.planner.Run(ctx, manager, p.uplinkMonitor) })
+	n.run(manager.Run, manager.ExpirePostCopyMemory, n.prober.Run, func(ctx context.Context) { p.planner.Run(ctx, manager, p.uplinkMonitor, p.migrator) })
 	n.runService(func(ctx context.Context) { manager.RecoverOperations(ctx, p.recoverers) })
 	return nil
 }
@@ -272,9 +272,7 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 	p.images = &storage.ImageCache{DownloadCache: &disk.ImageDownloadCache{Dir: filepath.Join(n.config.StateDir, "images")}}
 	p.uplinks = uplinks.New(n.base, p.uplinkMonitor)
 	n.trail = &audit.Trail{Journal: n.base.Journal, LookupGuestSpec: n.base.Guests.LookupSpec}
-	console := n.newWebConsole()
-	p.console = console
-	console.BackupLocations, console.Cluster = p.catalog.Locations, consoleCluster{n.config.Name, n.base.Peers}
+	console := n.newWebConsole(p.catalog)
 	p.self = status.NewHost(n.base, n.config.Version, n.listener, console, n.notifier, p.watchdog, n.hardware, p.storage, p.uplinks)
 
 	history := loadJobHistory(n.db, n.log)
@@ -309,19 +307,23 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 	return nil
 }
 
-func (n *Node) newWebConsole() *web.Server {
+func (n *Node) newWebConsole(catalog *backup.Catalog) *web.Server {
 	record, peers := n.trail.RecordWebConsoleEvent, n.base.Peers
 	host, _, _ := net.SplitHostPort(n.config.Advertise.Last()) // the first may be a direct cable, which no browser reaches
+	around := web.Surroundings{Cluster: consoleCluster{n.config.Name, peers}, SourceOfToken: otherSites{n}.SourceOfToken}
 	return &web.Server{
-		Authenticator: web.NewAuthenticator(n.db, peers, record), Options: records.NewLocalSettings[api.ConsoleOptions](n.db, "console"),
-		Socket: n.APISocketPath(), CertificateDir: n.config.StateDir, Host: host, Links: peers.LinkShares(),
+		Authenticator: web.NewAuthenticator(n.db, peers, around, record), Options: records.NewLocalSettings[api.ConsoleOptions](n.db, "console"),
+		Socket: n.APISocketPath(), CertificateDir: n.config.StateDir, Host: host, Links: peers.LinkShares(), BackupLocations: catalog.Locations,
 		RecordEvent: record, Audit: n.trail, OnStatusChange: peers.TriggerSync, Alarm: n.alarm("console"), Log: n.log,
 	}
 }
 
 // wireMembership builds the services that know whether the cluster has an etcd.
 func (n *Node) wireMembership(_ context.Context, p *parts) error {
-	votes := &vote.Service{DB: n.db, ID: vote.ID(n.config.Name), StartCount: n.base.Self.Record().Boot, Boot: n.base.Boot, Log: n.log}
+	votes := &vote.Service{
+		DB: n.db, ID: vote.ID(n.config.Name), StartCount: n.base.Self.Record().Boot, Boot: n.base.Boot, Log: n.log,
+		CountVote: n.base.Peers.Members.Gate().CountVote,
+	}
 	n.leaseAlarms = membership.NewLeaseAlarms(n.base, n.core)
 	n.adopter = membership.NewAdopter(n.base, n.core, votes, n.leaseAlarms)
 	etcd := membership.NewRegistry(n.base, n.env.Etcd(p.program), n.adopter)
@@ -353,9 +355,9 @@ func (n *Node) wireMembership(_ context.Context, p *parts) error {
 
 // wireCommands builds the services that describe, change and migrate guests.
 func (n *Node) wireCommands(_ context.Context, p *parts) error {
-	p.viewer = status.NewViewer(n.base, n.core, p.planner, p.storage, n.diverged, p.uplinks, p.topology, p.reporter, p.catalog.GuestBackupStatus)
-	p.status = status.New(n.base, n.core, p.planner, p.self, p.reporter, p.uplinks, p.topology, p.viewer)
-	n.notifier.SetSiteDescriber(p.status)
+	p.viewer = status.NewViewer(n.base, n.core, p.planner, p.storage, n.diverged, p.uplinks, p.topology, p.reporter, p.catalog.GuestBackupStatus,
+		otherSites{n})
+	n.status = status.New(n.base, n.core, p.planner, p.self, p.reporter, p.uplinks, p.topology, p.viewer)
 	p.power = guests.NewPower(n.base, p.planner, p.capacity, p.topology, p.viewer)
 	registrar := guests.NewRegistrar(n.base, n.db, n.hardware, p.capacity, p.topology, p.viewer)
 	p.remover = guests.NewRemover(n.base, n.db, p.storage, n.diverged, p.topology, p.power, registrar)
@@ -365,7 +367,6 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	p.diskEditor = diskEditor
 	diskMover := disks.NewMover(n.base, p.pools, n.hardware, p.capacity, p.storage, p.topology)
 	p.migrator = migration.NewMigrator(n.base, n.core, n.hardware, p.capacity, p.storage, p.uplinks, p.topology, p.power)
-	p.planner.MigrateHome = p.migrator.MigrateHome
 	n.drainer = migration.NewDrainer(n.base, p.capacity, p.uplinks, p.topology, p.migrator, n.config.ShutdownTimeout, n.config.Host)
 
 	pending := guests.PendingChanges{Editor: p.editor, Creator: p.creator, Power: p.power, AddDisk: diskEditor.AddDisk}
@@ -373,8 +374,8 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	b.Machines, b.Editor, b.Operator, b.Promoter, b.Registrar = all, all, powerAPI{p.power, pending}, p.power, registrar
 	b.Pending = pending
 	b.Executor = guests.Executor{Base: n.base}
-	b.Observer, b.Alarmer, b.Logins, b.StoredJobs = p.status, p.status, p.status, p.status
-	b.Incidents = p.status
+	b.Observer, b.Alarmer, b.Logins, b.StoredJobs = n.status, n.status, n.status, n.status
+	b.Incidents = n.status
 	b.Launcher = guests.Launcher{Creator: p.creator, Power: p.power}
 	b.Fitter, b.Resizer, b.DiskMover = hardwareAPI{p.editor, diskEditor}, diskEditor, diskMover
 	b.Migrator, b.Hosts, b.Holder = p.migrator, hostAPI{n.drainer, p.self}, guests.NewFTMeter(n.base)
@@ -398,10 +399,11 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 	b.Snapshotter, b.Cloner = snapshotAPI{snaps, n.restorer, cloner}, cloner
 	n.handlers[snapshots.ConnPurpose] = p.stores.ServeStore
 
-	p.targets = backup.NewTargets(n.base, p.repos, p.storage, p.status, p.remover)
+	p.targets = backup.NewTargets(n.base, p.repos, p.storage, n.status, p.remover)
 	maintainer := backup.NewMaintainer(p.targets)
 	runner := backup.NewRunner(p.targets, maintainer, snaps, b.Jobs)
-	instant := backup.NewInstantRestorer(n.base, p.repos, cloner, p.editor, p.power, p.remover, p.host.QEMU)
+	n.spares = backup.NewSpares(p.repos, p.stores, otherSites{n})
+	instant := backup.NewInstantRestorer(n.base, p.repos, n.spares, cloner, p.editor, p.power, p.remover, p.host.QEMU)
 	restorer := backup.NewRestorer(p.targets, instant, n.restorer, cloner, n.hardware, p.power)
 	tester := backup.NewTester(p.targets, cloner, p.power, p.remover, p.host.budget, b.Jobs)
 	b.Backups = backupAPI{p.targets, maintainer, runner, restorer, tester}
@@ -427,11 +429,10 @@ func (n *Node) wireOtherSites(ctx context.Context, p *parts) error {
 	})
 	attacher := attachments.NewAttacher(n.base, p.editor, p.snapshots, p.targets, sites)
 	n.backend.DR, n.backend.Attacher = sites, attacher
-	p.viewer.DR, p.repos.OpenOther, p.console.SourceOfToken = sites, sites.OpenStore, sites.SourceOfToken
-	n.base.Guests.SetStartGate(sites)
+	n.sites = sites
 	sites.AddRecoverers(p.recoverers)
 	n.advertisers = append(n.advertisers, sites)
-	repairer := backup.NewRepairer(p.targets, backup.NewSpares(p.repos, p.stores, sites))
+	repairer := backup.NewRepairer(p.targets, n.spares)
 	n.runService(repairer.Run)
 	n.runService(sites.Run, attacher.Run)
 	return nil
@@ -441,15 +442,15 @@ func (n *Node) wireOtherSites(ctx context.Context, p *parts) error {
 func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 	usage := status.NewUsage(n.base, p.self, p.reporter, p.viewer)
 	history := &metrics.LoadHistoryRecorder{Path: filepath.Join(n.config.StateDir, "history.db"), Source: usage, Others: usage, Log: n.log}
-	watcher := monitor.New(n.base, p.platform, p.host.budget, p.pools, p.status)
-	balancer := balance.New(n.base, n.db, n.ownClient(), n.config.Thresholds.BalancerThresholds(), p.capacity, p.topology, p.status)
+	watcher := monitor.New(n.base, p.platform, p.host.budget, p.pools, n.status)
+	balancer := balance.New(n.base, n.db, n.ownClient(), n.config.Thresholds.BalancerThresholds(), p.capacity, p.topology, n.status)
 
 	b := &n.backend
 	b.Measurer, b.OthersMeasurer, b.Historian, b.Balancer = usage, usage, history, balancer
-	b.Forecaster = p.status
+	b.Forecaster = n.status
 	selftests := selfcheck.New(n.base, n.db, n.ownClient())
-	b.Selftester, b.Driller = selftests, guests.Driller{Power: p.power, Core: n.core, Status: p.status}
-	b.Support = status.NewSupport(n.base, n.config, n.devices, p.storage, p.status, p.targets.Places, selftests)
+	b.Selftester, b.Driller = selftests, guests.Driller{Power: p.power, Core: n.core, Status: n.status}
+	b.Support = status.NewSupport(n.base, n.config, n.devices, p.storage, n.status, p.targets.Places, selftests)
 	n.runService(watcher.Run, selftests.Run, balancer.Run, balancer.RunLoadBalancedServices)
 	if n.env.HasHardware() {
 		n.runService(watcher.WatchHardware, func(ctx context.Context) { watcher.RecordLoad(ctx, history, n.config.Thresholds) })
@@ -483,7 +484,7 @@ func (n *Node) collectComponents(p *parts) components.Services {
 		Base: n.base, DB: n.db, Core: n.core, Planner: p.planner,
 		Hardware: n.hardware, Capacity: p.capacity, Devices: n.devices, Storage: p.storage,
 		Membership: n.membership, Reporter: p.reporter, Tiebreaker: n.tiebreaker, Topology: p.topology,
-		Viewer: p.viewer, Status: p.status,
+		Viewer: p.viewer, Status: n.status,
 		Creator: p.creator, Editor: p.editor, Power: p.power, Remover: p.remover, Disks: p.diskEditor,
 	}
 }

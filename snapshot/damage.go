@@ -17,14 +17,10 @@ func (l *LocalStore) Opened() *Store {
 	return l.store
 }
 
-// SetSpares says where this host finds intact copies of damaged blocks.
-func (l *LocalStore) SetSpares(find repository.SpareFunc) { l.findSpare.Store(&find) }
-
 // FindSpare is the repository.SpareFunc of all repositories that this host opens.
 func (l *LocalStore) FindSpare(ctx context.Context, ref repository.BlockRef) ([]byte, error) {
-	find := l.findSpare.Load()
-	if find == nil {
+	if l.findSpare == nil {
 		return nil, repository.ErrNotFound
 	}
-	return (*find)(ctx, ref)
+	return l.findSpare(ctx, ref)
 }

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
-	"sync/atomic"
 
 	"vmctl/snapshot/repository"
 	"vmctl/vm/disk"
@@ -20,11 +19,16 @@ type LocalStore struct {
 	mu    sync.Mutex
 	store *Store
 
-	findSpare atomic.Pointer[repository.SpareFunc]
+	findSpare repository.SpareFunc // may be nil
 }
 
 // NewLocalStore returns the store in dir. The directory need not exist yet.
 func NewLocalStore(dir string) *LocalStore { return &LocalStore{dir: dir} }
+
+// NewLocalStoreWithSpares is like NewLocalStore, for a host that can find intact copies of damaged blocks.
+func NewLocalStoreWithSpares(dir string, find repository.SpareFunc) *LocalStore {
+	return &LocalStore{dir: dir, findSpare: find}
+}
 
 // Exists reports whether the store's directory exists. If it does not, there are no local
 // snapshots.

@@ -77,7 +77,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 	startAgent := func() (n *agentRun, kill func()) {
 		n = &agentRun{db: openDB(t, path)}
 		var err error
-		if n.notifier, err = NewNotifier(NotifyConfig{{Webhook: server.URL}}, log); err != nil {
+		if n.notifier, err = NewNotifier(NotifyConfig{{Webhook: server.URL}}, nil, log); err != nil {
 			t.Fatal(err)
 		}
 		n.journal = NewJournal(n.db, "a", log, n.notifier.Notify)
@@ -198,7 +198,7 @@ func TestRemovedTargetIsReported(t *testing.T) {
 		}
 		n := &agentRun{db: db, journal: newSilentRun(t, db).journal, alarms: d.alarms}
 		var err error
-		if n.notifier, err = NewNotifier(nil, d.journal.log); err != nil {
+		if n.notifier, err = NewNotifier(nil, nil, d.journal.log); err != nil {
 			t.Fatal(err)
 		}
 		if err := n.journal.ResumeNotifications(n.notifier, n.alarms); err != nil {

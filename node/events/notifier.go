@@ -61,8 +61,8 @@ type target struct {
 
 // NewNotifier returns a notifier for the configured targets. A missing or invalid program, secret
 // file or CA file is not an error here, so that it cannot prevent the agent from starting; see
-// SetupError. Nothing is sent before Run is called.
-func NewNotifier(c NotifyConfig, log *slog.Logger) (*Notifier, error) {
+// SetupError. Nothing is sent before Run is called. site may be nil.
+func NewNotifier(c NotifyConfig, site SiteDescriber, log *slog.Logger) (*Notifier, error) {
 	if err := c.Check(); err != nil {
 		return nil, err
 	}
@@ -76,6 +76,7 @@ func NewNotifier(c NotifyConfig, log *slog.Logger) (*Notifier, error) {
 		}
 	}
 	n := newNotifierWithSenders(senders, log)
+	n.site = site
 	n.setupErr = errors.Join(setupErrs...)
 	for i, t := range n.targets {
 		t.minRank = severityRank(c[i].Least)

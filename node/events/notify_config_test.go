@@ -73,7 +73,7 @@ func TestNewNotifierReportsBadFiles(t *testing.T) {
 	shared := writeTempFile(t, "shared", "x", 0o644)
 	empty := writeTempFile(t, "empty", "\n", 0o600)
 	missing := func(c NotifyConfig) error {
-		n, err := NewNotifier(c, discardLog)
+		n, err := NewNotifier(c, nil, discardLog)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -98,7 +98,7 @@ func TestNewNotifierReportsBadFiles(t *testing.T) {
 			t.Errorf("%+v: %v", target, err)
 		}
 	}
-	if _, err := NewNotifier(NotifyConfig{{Syslog: true}, {}}, discardLog); err == nil || !strings.Contains(err.Error(), "target 2: give exactly one of") {
+	if _, err := NewNotifier(NotifyConfig{{Syslog: true}, {}}, nil, discardLog); err == nil || !strings.Contains(err.Error(), "target 2: give exactly one of") {
 		t.Errorf("a target without a kind: %v", err)
 	}
 }
@@ -106,7 +106,7 @@ func TestNewNotifierReportsBadFiles(t *testing.T) {
 // TestLazyTarget checks that a program installed after startup receives notifications.
 func TestLazyTarget(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "hook")
-	n, err := NewNotifier(NotifyConfig{{Exec: path}}, discardLog)
+	n, err := NewNotifier(NotifyConfig{{Exec: path}}, nil, discardLog)
 	if err != nil || n.SetupError() == nil {
 		t.Fatalf("%v, missing %v", err, n.SetupError())
 	}

@@ -38,9 +38,6 @@ type SiteDescriber interface {
 	DescribeSite(ctx context.Context) string
 }
 
-// SetSiteDescriber must be called before Run.
-func (n *Notifier) SetSiteDescriber(site SiteDescriber) { n.site = site }
-
 // outage is the last known state of the alarm about lost hosts.
 type outage struct {
 	active    bool

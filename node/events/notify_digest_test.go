@@ -24,7 +24,7 @@ func startMailAndWebhook(t *testing.T) *mailAndWebhook {
 	m := &mailAndWebhook{}
 	m.Notifier = newNotifierWithSenders([]sender{&m.mail, &m.webhook}, discardLog)
 	m.targets[0].kind = "mail"
-	m.SetSiteDescriber(fixedSite("Host a is unreachable."))
+	m.site = fixedSite("Host a is unreachable.")
 
 	var running sync.WaitGroup
 	running.Go(func() { m.Run(t.Context()) })

@@ -105,7 +105,10 @@ func TestTestNotification(t *testing.T) {
 	n, err := NewNotifier(NotifyConfig{
 		{Webhook: server.URL + "/good"}, {Webhook: server.URL + "/bad"},
 		{Exec: good}, {Exec: fails}, {Exec: slow, Timeout: 100 * time.Millisecond},
-	}, discardLog)
+	}, nil,
+
+		discardLog)
+
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -76,7 +76,7 @@ func TestFlakyServer(t *testing.T) {
 	ca := writeTempFile(t, "ca", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})), 0o644)
 	secret := writeTempFile(t, "secret", "s3cret\n", 0o600)
 	server.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, 0)
-	n, err := NewNotifier(NotifyConfig{{Webhook: server.URL + "/hook?token=hidden", SecretFile: secret, CAFile: ca}}, discardLog)
+	n, err := NewNotifier(NotifyConfig{{Webhook: server.URL + "/hook?token=hidden", SecretFile: secret, CAFile: ca}}, nil, discardLog)
 	if err != nil {
 		t.Fatal(err)
 	}

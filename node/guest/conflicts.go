@@ -30,7 +30,8 @@ func refuse(g *state.Guest, attempt, reason string, args ...any) *model.Error {
 // Frozen applies while the guest's lease has expired. Its QEMU would not respond. For the same reason, Frozen first waits for
 // the disk mirrors after a restart of the agent.
 func Frozen(ctx context.Context, g *Guest, attempt string) error {
-	if awaitAdoptedMirrors(ctx, g.Guest); !g.IsFrozen(ctx) {
+	awaitAdoptedMirrors(ctx, g.Guest)
+	if !g.IsFrozen(ctx) {
 		return nil
 	}
 	return refuse(g.Guest, attempt, "it is frozen, because %s", g.WhyFrozen()).

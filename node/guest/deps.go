@@ -44,6 +44,8 @@ type NodeDeps struct {
 	Peers   Peers
 	Planner StartPlannerEventSink
 	Agent   Agent
+	// StartGate is not called before Load. If it is nil, every guest may start.
+	StartGate func() StartGate
 	// WatchGuard registers a guard with the host's watchdog until the returned function is called.
 	WatchGuard func(guard.LaunchConfig) (unregister func())
 	// PowerOffPeer returns nil once the fence device confirms that the other node of the pair is off. It is nil

@@ -31,46 +31,43 @@ type StartGate interface {
 	CheckPartner(uuid, node string) error
 }
 
-// SetStartGate must precede Run. Without it, every guest may start.
-func (a *Manager) SetStartGate(gate StartGate) { a.gate = gate }
-
-func (a *Manager) startGate() StartGate { return a.gate }
-
-// NoteRestored calls StartGate.NoteRestored.
-func (a *Manager) NoteRestored(uuid, original string, wasReplicated bool) error {
-	if a.gate == nil {
-		return nil
+// StartGate returns the node's gate.
+func (a *Manager) StartGate() StartGate {
+	if a.host.StartGate == nil {
+		return OpenGate{}
 	}
-	return a.gate.NoteRestored(uuid, original, wasReplicated)
+	return a.host.StartGate()
 }
 
-// IsReplicated calls StartGate.IsReplicated.
-func (a *Manager) IsReplicated(uuid string) (isReplicated, isKnown bool) {
-	if a.gate == nil {
-		return false, false
-	}
-	return a.gate.IsReplicated(uuid)
-}
-
-// CheckPartner calls StartGate.CheckPartner.
+// CheckPartner calls StartGate.CheckPartner on behalf of the replication.
 func (a *Manager) CheckPartner(uuid, node string) error {
-	if a.gate == nil {
-		return nil
-	}
-	return a.gate.CheckPartner(uuid, node)
+	return a.StartGate().CheckPartner(uuid, node)
 }
+
+// OpenGate is the StartGate of a node that knows no other site.
+type OpenGate struct{}
+
+// CheckHeld allows everything, like the following methods.
+func (OpenGate) CheckHeld(string) error { return nil }
+
+func (OpenGate) Confirm(context.Context, string) error { return nil }
+
+func (OpenGate) KeptFiles(string) (tokens []string, isFormer bool, _ error) { return nil, false, nil }
+
+func (OpenGate) Recall(context.Context, string, string) (warnings []string, _ error) { return nil, nil }
+
+func (OpenGate) NoteRestored(string, string, bool) error { return nil }
+
+func (OpenGate) IsReplicated(string) (isReplicated, isKnown bool) { return false, false }
+
+func (OpenGate) CheckPartner(string, string) error { return nil }
 
 // SiteGate applies the node's StartGate to one guest.
 type SiteGate struct {
 	guest *state.Guest
-	gates gateSource
+	gate  StartGate
 
 	waitsAtGate atomic.Bool
-}
-
-// gateSource returns the node's StartGate, or nil. The Manager implements it.
-type gateSource interface {
-	startGate() StartGate
 }
 
 // CheckHeld fails if the guest belongs to another site, or a stored operation is about to give it to one.
@@ -79,18 +76,12 @@ func (sg *SiteGate) CheckHeld() error {
 	if op, isMoving := g.State().Record().Operations.Find(operation.OfKind(operation.MoveSite)); isMoving && op.Committed {
 		return model.Errorf(model.Unsafe, "start %s: it is being handed over to site %s", g.Name(), op.Source)
 	}
-	if gate := sg.gates.startGate(); gate != nil {
-		return gate.CheckHeld(g.ID)
-	}
-	return nil
+	return sg.gate.CheckHeld(g.ID)
 }
 
 // RecallOtherSite calls StartGate.Recall.
 func (sg *SiteGate) RecallOtherSite(ctx context.Context) (warnings []string, _ error) {
-	if gate := sg.gates.startGate(); gate != nil {
-		return gate.Recall(ctx, sg.guest.ID, sg.guest.Name())
-	}
-	return nil, nil
+	return sg.gate.Recall(ctx, sg.guest.ID, sg.guest.Name())
 }
 
 // SpareEditedDisks makes the removal of a guest that has gone to another site leave each disk that a program may have changed since.
@@ -98,8 +89,8 @@ func (sg *SiteGate) RecallOtherSite(ctx context.Context) (warnings []string, _ e
 func (sg *SiteGate) SpareEditedDisks(discardsEdits bool) error {
 	g := sg.guest
 	var spared []string
-	if gate := sg.gates.startGate(); gate != nil && !discardsEdits {
-		tokens, isFormer, err := gate.KeptFiles(g.ID)
+	if !discardsEdits {
+		tokens, isFormer, err := sg.gate.KeptFiles(g.ID)
 		if err != nil {
 			return err
 		}
@@ -124,10 +115,11 @@ type gateError struct{ error }
 
 func (sg *SiteGate) passGate(ctx context.Context) error {
 	err := sg.CheckHeld()
-	if gate := sg.gates.startGate(); gate != nil && err == nil {
-		err = gate.Confirm(ctx, sg.guest.ID)
+	if err == nil {
+		err = sg.gate.Confirm(ctx, sg.guest.ID)
 	}
-	if sg.waitsAtGate.Store(err != nil && sg.CheckHeld() == nil); err != nil {
+	sg.waitsAtGate.Store(err != nil && sg.CheckHeld() == nil)
+	if err != nil {
 		return gateError{err}
 	}
 	return nil

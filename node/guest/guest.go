@@ -100,7 +100,8 @@ func (g *Guest) runAsSecondary(ctx context.Context) {
 	if g.State().Owner() == "" {
 		reason = "this node is not known to own the guest"
 	}
-	if g.adopter.killLeftover(roleCtx, reason); roleCtx.Err() == nil {
+	g.adopter.killLeftover(roleCtx, reason)
+	if roleCtx.Err() == nil {
 		g.Primary.RecordUnobservedQEMUExit()
 	}
 	if now := g.State(); now.LocalState().Prepared != 0 && now.Replica() == nil { // no move of the replica can have begun yet

@@ -26,7 +26,6 @@ import (
 // goroutines.
 type Manager struct {
 	host *localNode
-	gate StartGate // may be nil
 
 	removed []*Guest // removed guests whose files a previous agent left
 

@@ -51,7 +51,8 @@ func TestARequestWaitsForABriefOperation(t *testing.T) {
 		if reason := <-waitsFor; len(answer) > 0 || !strings.Contains(reason, first.Header().ID) {
 			t.Fatalf("the request has %d answers, and is %q", len(answer), reason)
 		}
-		if first.end(); <-answer != nil {
+		first.end()
+		if <-answer != nil {
 			t.Error("the request is refused after the operation has ended")
 		}
 	})
@@ -157,7 +158,8 @@ func TestNoSuccessThatAFailoverUndoes(t *testing.T) {
 				t.Fatal(err)
 			}
 			time.AfterFunc(time.Second, func() { statetest.SetState(g, c.outcome) })
-			if op.finish(&err); (err == nil) != c.succeeds {
+			op.finish(&err)
+			if (err == nil) != c.succeeds {
 				t.Errorf("%s: the command's error is %v", what, err)
 			}
 		})

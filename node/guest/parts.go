@@ -34,7 +34,7 @@ func (a *Manager) buildRecordParts(g *Guest, interrupted operation.List) {
 	}
 	g.Lease = &LeaseRecord{guest: g.Guest, steps: &g.steps, core: n.Core, stale: make(chan struct{}, 1)}
 	g.Seat = &SeatChanger{guest: g.Guest, lease: g.Lease, core: n.Core, primary: g.Primary}
-	g.Gate = &SiteGate{guest: g.Guest, gates: a}
+	g.Gate = &SiteGate{guest: g.Guest, gate: a.StartGate()}
 	g.Metadata = &MetadataFile{guest: g.Guest}
 }
 

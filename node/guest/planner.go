@@ -21,9 +21,6 @@ import (
 // executes its actions. Any goroutine may submit events. They are processed in order, and
 // submitting never blocks.
 type StartPlanner struct {
-	// MigrateHome fails back a guest that has no checkpoints. It must be set before Run.
-	MigrateHome func(ctx context.Context, g *Guest, home string) error
-
 	peers     PlannerPeers
 	journal   *events.Journal
 	alarms    *events.Alarms
@@ -37,6 +34,7 @@ type StartPlanner struct {
 	// These fields belong to the Run goroutine.
 	guests       *Manager
 	uplinks      *hostnet.UplinkMonitor
+	migrator     HomeMigrator
 	reported     map[string]scheduler.PeerNodeStateReport
 	staleInfoSeq map[string]uint64 // a node's status reports up to this number predate its last outage and are stale
 	health       scheduler.LocalNodeAlarmReport
@@ -59,6 +57,11 @@ type PlannerPeers interface {
 	LastSeen(node string) time.Time
 	InfoWithSequence(node string) (cluster.NodeInfo, uint64)
 	TriggerSync()
+}
+
+// HomeMigrator fails back a guest that has no checkpoints.
+type HomeMigrator interface {
+	MigrateHome(ctx context.Context, g *Guest, home string) error
 }
 
 // NewStartPlanner returns the start planner of the named node. It queues events until Run is called.
@@ -97,8 +100,9 @@ func (p *StartPlanner) GuestRecoveryStatus(uuid string) scheduler.RecoveryStatus
 
 // Run steps the planner until ctx is done. The guests submit events to the planner, and the uplinks are those that the
 // guests use, so both are built after the planner.
-func (p *StartPlanner) Run(ctx context.Context, guests *Manager, uplinks *hostnet.UplinkMonitor) {
+func (p *StartPlanner) Run(ctx context.Context, guests *Manager, uplinks *hostnet.UplinkMonitor, migrator HomeMigrator) {
 	p.guests, p.uplinks = guests, uplinks
+	p.migrator = migrator
 	defer p.failbacks.Wait()
 	ticker := time.NewTicker(plannerTickInterval)
 	defer ticker.Stop()
@@ -191,7 +195,7 @@ func (p *StartPlanner) moveHome(ctx context.Context, g *Guest, home string) erro
 	}
 
 	if g.State().Record().OwnProtection().Level == specs.ProtectRestart {
-		return p.MigrateHome(ctx, g, home)
+		return p.migrator.MigrateHome(ctx, g, home)
 	}
 	return g.Switchover.SwitchOver(ctx)
 }

@@ -26,7 +26,8 @@ func TestHangInCephOutlastsAFailedProbe(t *testing.T) {
 		{4*time.Second + DefaultDiskTimeout, "", rbdHang},
 	} {
 		got := w.poolOutage(t.Context(), began.Add(step.at), step.problem)
-		if w.guest.SetDiskHealth(state.DiskHealth{SharedLost: got}); got != step.want {
+		w.guest.SetDiskHealth(state.DiskHealth{SharedLost: got})
+		if got != step.want {
 			t.Errorf("after %v, the outage is %q; want %q", step.at, got, step.want)
 		}
 	}

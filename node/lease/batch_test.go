@@ -60,7 +60,7 @@ func TestFailoversShareATransaction(t *testing.T) {
 	d.handlers = Handlers{Guests: watcher, OnNotice: func(ha.Action) {}}
 	transactions := 0
 	failure := errors.New("no space")
-	d.CountVote = func(*store.Tx) error {
+	d.handlers.CountVote = func(*store.Tx) error {
 		transactions++
 		return failure
 	}

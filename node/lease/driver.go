@@ -20,9 +20,6 @@ import (
 // goroutine feeds events to the cores and executes the resulting actions in order. The Driver waits
 // only for the database, because a vote must be durable before it is sent.
 type Driver struct {
-	// CountVote, if it is set before Run, is called in each transaction that stores decisions.
-	CountVote func(*store.Tx) error
-
 	db       *store.DB
 	boot     boottime.Boot
 	log      *slog.Logger
@@ -59,6 +56,8 @@ type Handlers struct {
 	Fence           func(ha.Fence)
 	OnClusterChange func(ha.ClusterConfig)
 	OnNotice        func(ha.Action) // receives informational actions, such as alarms and the reasons for decisions
+	// CountVote, unless it is nil, is called in each transaction that stores decisions.
+	CountVote func(*store.Tx) error
 }
 
 // input is an event for the core of a partner. Without a partner, an event about a guest goes to the

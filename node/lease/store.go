@@ -96,10 +96,10 @@ func (d *Driver) persist(out seat.Output) error {
 				return err
 			}
 		}
-		if d.CountVote == nil {
+		if d.handlers.CountVote == nil {
 			return nil
 		}
-		return d.CountVote(tx)
+		return d.handlers.CountVote(tx)
 	})
 }
 

@@ -40,7 +40,8 @@ func TestCaptureIsRemovedWithItsQEMU(t *testing.T) {
 	if err := os.MkdirAll(filepath.Join(viewsDir(s.guest), "disk0"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if s.RecordUnobservedQEMUExit(); !disk.IsMissing(viewsDir(s.guest)) {
+	s.RecordUnobservedQEMUExit()
+	if !disk.IsMissing(viewsDir(s.guest)) {
 		t.Error("the scratch files are left")
 	}
 }

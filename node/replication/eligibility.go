@@ -55,7 +55,8 @@ func (s *failoverEligibility) mayAdoptInSync(ctx context.Context) bool {
 	if now.Record().Migration != nil || now.LocalState().PostCopy != nil || !s.mayKeepInSync(ctx) {
 		return false
 	}
-	if s.partner.awaitFirstContact(ctx); !s.host.Peers.IsReachable(s.partner.ReplicaNode()) || s.partner.syncRecords(ctx) != nil {
+	s.partner.awaitFirstContact(ctx)
+	if !s.host.Peers.IsReachable(s.partner.ReplicaNode()) || s.partner.syncRecords(ctx) != nil {
 		return false
 	}
 	if now.Record().OwnProtection().Level == specs.ProtectRestart { // the partner knows that level now, and rolls nothing back

@@ -61,10 +61,7 @@ type Authenticator struct {
 	// PBKDF2Iterations is the PBKDF2 iteration count. Only tests may lower it, because stored hashes depend
 	// on it.
 	PBKDF2Iterations int
-	// Cluster may be replaced before the first call.
-	Cluster Cluster
-	// SourceOfToken, if not nil, returns the site that has a token of `vmctl dr accept`, or "".
-	SourceOfToken func(token string) string
+	Surroundings
 
 	accounts records.UserSettings[account]
 	sso      records.UserSettings[ssoSettings]
@@ -78,14 +75,25 @@ type Authenticator struct {
 	guesses  map[string]codeGuesses // by user
 }
 
+// Surroundings is what an Authenticator knows beyond its node. The zero value is a single host without another site.
+type Surroundings struct {
+	Cluster Cluster
+	// SourceOfToken, if not nil, returns the site that has a token of `vmctl dr accept`, or "".
+	SourceOfToken func(token string) string
+}
+
 // NewAuthenticator returns an Authenticator that stores its accounts in db, through writer. It calls
 // recordEvent to write to the event log.
-func NewAuthenticator(db *store.DB, writer records.SettingWriter, recordEvent func(kind, text string)) *Authenticator {
+func NewAuthenticator(db *store.DB, writer records.SettingWriter, around Surroundings, recordEvent func(kind, text string)) *Authenticator {
+	if around.Cluster == nil {
+		around.Cluster = standalone{}
+	}
+
 	return &Authenticator{
-		accounts: records.NewUserSettings[account](db, records.KindAccount, writer),
-		sso:      records.NewUserSettings[ssoSettings](db, records.KindSSO, writer),
-		spent:    spentCodes{stored: records.NewSharedSettings[spentRecord](db, "spent-codes", func() {}), unsaved: map[string]spentRecord{}},
-		Cluster:  standalone{}, guesses: map[string]codeGuesses{},
+		accounts:     records.NewUserSettings[account](db, records.KindAccount, writer),
+		sso:          records.NewUserSettings[ssoSettings](db, records.KindSSO, writer),
+		spent:        spentCodes{stored: records.NewSharedSettings[spentRecord](db, "spent-codes", func() {}), unsaved: map[string]spentRecord{}},
+		Surroundings: around, guesses: map[string]codeGuesses{},
 		record: recordEvent, PBKDF2Iterations: 600_000, hashing: make(chan struct{}, 1), sessions: map[string]session{}, attempts: loginAttempts{},
 	}
 }

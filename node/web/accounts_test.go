@@ -20,7 +20,7 @@ func TestAuthentication(t *testing.T) {
 	}
 	defer db.Close()
 	synctest.Test(t, func(t *testing.T) {
-		k, from := NewAuthenticator(db, records.LocalWriter{DB: db}, func(_, _ string) {}), netip.MustParseAddr("192.0.2.1")
+		k, from := NewAuthenticator(db, records.LocalWriter{DB: db}, Surroundings{}, func(_, _ string) {}), netip.MustParseAddr("192.0.2.1")
 		k.PBKDF2Iterations = 1
 		const password = "twelve letters"
 		set := func(a api.Account) string {
@@ -73,7 +73,7 @@ func TestAuthentication(t *testing.T) {
 
 func TestSessionLimitIsPerUser(t *testing.T) {
 	synctest.Test(t, func(*testing.T) {
-		k := NewAuthenticator(nil, nil, nil)
+		k := NewAuthenticator(nil, nil, Surroundings{}, nil)
 		begin := func(name string) string {
 			<-time.After(time.Second)
 			return hashSecret(k.startSession(session{Principal: Principal{Name: name}}, SessionLifetime))

@@ -54,7 +54,7 @@ func newSite(t *testing.T, agent http.HandlerFunc) *site {
 	t.Cleanup(func() { db.Close() })
 	record := func(_, _ string) {}
 	s := &site{t: t, Server: &Server{
-		Authenticator: NewAuthenticator(db, records.LocalWriter{DB: db}, record), Options: records.NewLocalSettings[api.ConsoleOptions](db, "console"),
+		Authenticator: NewAuthenticator(db, records.LocalWriter{DB: db}, Surroundings{}, record), Options: records.NewLocalSettings[api.ConsoleOptions](db, "console"),
 		Socket: filepath.Join(dir, "api"), CertificateDir: dir, RecordEvent: record, Alarm: func(bool, string) {}, Log: slog.New(slog.DiscardHandler),
 	}}
 	s.Authenticator.PBKDF2Iterations = 1

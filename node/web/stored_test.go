@@ -17,7 +17,7 @@ import (
 func TestStoredLoginsOfTheRelease(t *testing.T) {
 	db := releasetest.Open(t, "b/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
 	n := &testNode{db: db, name: "b", from: netip.MustParseAddr("192.0.2.1")}
-	n.Authenticator = NewAuthenticator(db, records.LocalWriter{DB: db}, func(_, _ string) {}) // with the real number of iterations
+	n.Authenticator = NewAuthenticator(db, records.LocalWriter{DB: db}, Surroundings{}, func(_, _ string) {}) // with the real number of iterations
 	n.Cluster = n
 	releasetest.WholeSettings(t, db, "account", n.accounts.All)
 	releasetest.WholeSettings(t, db, "spent-codes", n.spent.stored.All)

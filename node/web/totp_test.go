@@ -40,7 +40,7 @@ func newTestNode(t *testing.T, name string) *testNode {
 }
 
 func (n *testNode) restart() {
-	n.Authenticator = NewAuthenticator(n.db, records.LocalWriter{DB: n.db}, func(_, _ string) {})
+	n.Authenticator = NewAuthenticator(n.db, records.LocalWriter{DB: n.db}, Surroundings{}, func(_, _ string) {})
 	n.PBKDF2Iterations, n.Cluster = 1, n
 }
 

@@ -140,7 +140,8 @@ func (n *Agent) ConfigureCluster(change func(*ha.ClusterConfig)) {
 	n.T.Helper()
 	before := n.LeaseStatus().Cluster
 	config := before
-	if change(&config); config == before {
+	change(&config)
+	if config == before {
 		return
 	}
 	config.Gen, config.By = config.Gen+1, ha.NodeID(n.Node)

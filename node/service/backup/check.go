@@ -42,8 +42,8 @@ func NewMaintainer(targets *Targets) *Maintainer {
 func (m *Maintainer) CheckPlace(ctx context.Context, targetName string, o api.BackupCheckOptions,
 	progress func(api.BackupProgress),
 ) (work api.BackupProgress, err error) {
-	if m.repos.OpenOther != nil {
-		points, err := m.repos.OpenOther(ctx, targetName)
+	if m.repos.openOther != nil {
+		points, err := m.repos.openOther(ctx, targetName)
 		if err != nil {
 			return work, err
 		}

@@ -39,7 +39,7 @@ func newFixture(t *testing.T) *fixture { return startAgent(t, snapshotstest.NewH
 // startAgent returns the services of an agent that has just started on h.
 func startAgent(t *testing.T, h *snapshotstest.Host) *fixture {
 	b := &fixture{Host: h, t: t, catalog: NewCatalog(h.DB, h.Peers)}
-	b.repos = NewRepositories(b.catalog, h.Local)
+	b.repos = NewRepositories(b.catalog, h.Local, nil, nil)
 	snaps, jobs := snapshots.New(snapshots.NewStores(h.Base, h.DB, h.Local), h, ""), new(api.JobList)
 	cloner := &snapshots.Cloner{Base: h.Base}
 	b.Targets = NewTargets(h.Base, b.repos, &storage.Service{Base: h.Base}, &status.Service{Base: h.Base}, h)

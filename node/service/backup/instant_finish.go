@@ -50,9 +50,9 @@ func (ir *InstantRestorer) beginServing(g *guest.Guest, from records.InstantRest
 		}
 		// Another site chooses the ID of a point, so that ID must not select any of this site's snapshots.
 		_, err := ir.repos.catalog.target(from.Target)
-		if err == nil && ir.repos.spares != nil {
+		if err == nil {
 			export.OpenCopy = func(ctx context.Context) (*repository.SnapshotStreamReader, error) {
-				return ir.repos.spares.openCopy(ctx, from.Backup, d.Name)
+				return ir.spares.openCopy(ctx, from.Backup, d.Name)
 			}
 		}
 		served.disks = append(served.disks, export)

@@ -23,6 +23,7 @@ import (
 type InstantRestorer struct {
 	service.Base
 	repos   *Repositories
+	spares  *Spares
 	cloner  *snapshots.Cloner
 	editor  *guests.Editor
 	power   *guests.Power
@@ -33,10 +34,10 @@ type InstantRestorer struct {
 }
 
 // NewInstantRestorer returns an InstantRestorer.
-func NewInstantRestorer(base service.Base, repos *Repositories, cloner *snapshots.Cloner, editor *guests.Editor, power *guests.Power,
+func NewInstantRestorer(base service.Base, repos *Repositories, spares *Spares, cloner *snapshots.Cloner, editor *guests.Editor, power *guests.Power,
 	remover *guests.Remover, qemu string,
 ) *InstantRestorer {
-	return &InstantRestorer{Base: base, repos: repos, cloner: cloner, editor: editor, power: power, remover: remover, qemu: qemu}
+	return &InstantRestorer{Base: base, repos: repos, spares: spares, cloner: cloner, editor: editor, power: power, remover: remover, qemu: qemu}
 }
 
 // restoreInstant creates a guest from a backup and starts it before its disks are local.

@@ -32,7 +32,7 @@ func (w *targetWorker) markReplicated(ctx context.Context, target records.Backup
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	for _, g := range w.Guests.List() {
-		isReplicated, isKnown := w.Guests.IsReplicated(g.ID)
+		isReplicated, isKnown := w.Guests.StartGate().IsReplicated(g.ID)
 		last := w.marks[g.ID]
 		isCurrent := last.isReplicated == isReplicated && now.Sub(last.at) < markRecheck
 		retryKey := "mark " + g.ID
@@ -71,7 +71,7 @@ func (ts *Targets) gateIfReplicated(ctx context.Context, found storedBackup) (wa
 		warnings = append(warnings, snapshots.SameIdentityWarning(found.Spec.Name))
 	}
 	if isReplicated || snapshots.WasReplicated(found.Record) {
-		return warnings, ts.Guests.NoteRestored(found.VM, found.VM, true)
+		return warnings, ts.Guests.StartGate().NoteRestored(found.VM, found.VM, true)
 	}
 	if !isUnknownHere {
 		return nil, nil
@@ -87,7 +87,7 @@ func (ts *Targets) gateIfReplicated(ctx context.Context, found storedBackup) (wa
 
 	warnings = append(warnings, fmt.Sprintf("the backups of %s are too old to say whether a second site may have promoted it, "+
 		"so it waits for that site's answer, or for `vmctl vm start %[1]s --confirm-not-promoted`", found.Spec.Name))
-	return warnings, ts.Guests.NoteRestored(found.VM, found.VM, true)
+	return warnings, ts.Guests.StartGate().NoteRestored(found.VM, found.VM, true)
 }
 
 // mayLackMark reports whether a backup's cluster has last backed the guest up with release 0.4.0. Only that release could

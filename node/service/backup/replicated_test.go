@@ -19,12 +19,10 @@ import (
 
 // notingGate says the same about every guest, and notes whether a restored one has to ask.
 type notingGate struct {
-	guest.StartGate
+	guest.OpenGate
 	isReplicated bool
 	asks         bool
 }
-
-func (*notingGate) CheckHeld(string) error { return nil }
 
 func (g *notingGate) IsReplicated(string) (isReplicated, isKnown bool) { return g.isReplicated, true }
 
@@ -42,7 +40,7 @@ func TestMarkFollowsTheReplication(t *testing.T) {
 	worker := &targetWorker{Runner: b.Runner, retries: map[string]retryState{}}
 
 	for _, want := range []bool{true, false, true} {
-		b.Host.Guests.SetStartGate(&notingGate{isReplicated: want})
+		b.Gate = &notingGate{isReplicated: want}
 		b.Must(worker.runOnce(t.Context(), found.target, time.Now()))
 		_, err := found.store.Prune(t.Context())
 		b.Must(err)
@@ -58,8 +56,6 @@ func TestBackupFromBeforeTheReplicationAsks(t *testing.T) {
 	spec := agenttest.Spec("till", specs.ProtectNone).WithDefaults(vm.Host{})
 	for _, isMarked := range []bool{false, true} {
 		n := agenttest.New(t)
-		gate := &notingGate{}
-		n.Guests.SetStartGate(gate)
 		restorer := restorerWithBackup(n, snapshot.Record{Spec: spec})
 		found, err := restorer.targets.selectBackup(t.Context(), "till", api.BackupRestoreOptions{})
 		n.Must(err)
@@ -71,8 +67,9 @@ func TestBackupFromBeforeTheReplicationAsks(t *testing.T) {
 			}
 		})
 		n.Must(err)
-		if gate.asks != isMarked || strings.Contains(strings.Join(work.Warnings, ""), "too old") {
-			t.Errorf("marked: %v, asks: %v, warnings: %q", isMarked, gate.asks, work.Warnings)
+		asks := n.Guests.StartGate().Confirm(t.Context(), spec.UUID) != nil
+		if asks != isMarked || strings.Contains(strings.Join(work.Warnings, ""), "too old") {
+			t.Errorf("marked: %v, asks: %v, warnings: %q", isMarked, asks, work.Warnings)
 		}
 		if !strings.Contains(strings.Join(work.Warnings, ""), "dr site add") {
 			t.Errorf("nothing warns of a promoted copy: %q", work.Warnings)
@@ -117,7 +114,7 @@ func TestBackupThatCouldNotBeMarkedAsks(t *testing.T) {
 			}
 
 			gate := &notingGate{}
-			b.Host.Guests.SetStartGate(gate)
+			b.Gate = gate
 			_, err = b.gateIfReplicated(ctx, found)
 			if err != nil || gate.asks != c.asks {
 				t.Errorf("the guest asks: %v, want %v: %v", gate.asks, c.asks, err)

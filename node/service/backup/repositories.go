@@ -23,21 +23,22 @@ import (
 
 // Repositories opens the repositories of backup targets and keeps them open, so that each index is read only once.
 type Repositories struct {
-	catalog *Catalog
-	local   *snapshot.LocalStore
-	spares  *Spares // set by NewSpares
-	// Links, if not nil, paces the uploads to buckets.
-	Links *throttle.Links
-	// OpenOther, if not nil, opens a store that is no backup target. It returns nil for a name that it does not know.
-	OpenOther func(ctx context.Context, name string) (*snapshot.Store, error)
+	catalog   *Catalog
+	local     *snapshot.LocalStore
+	links     *throttle.Links
+	openOther OpenStoreFunc
 
 	mu   sync.Mutex
 	open map[string]cachedRepository // by target name
 }
 
-// NewRepositories returns the Repositories of a node whose own snapshot store is local.
-func NewRepositories(catalog *Catalog, local *snapshot.LocalStore) *Repositories {
-	return &Repositories{catalog: catalog, local: local, open: map[string]cachedRepository{}}
+// OpenStoreFunc opens a store that is no backup target. It returns nil for a name that it does not know.
+type OpenStoreFunc func(ctx context.Context, name string) (*snapshot.Store, error)
+
+// NewRepositories returns the Repositories of a node whose own snapshot store is local. links paces the uploads to buckets. Both
+// it and openOther may be nil.
+func NewRepositories(catalog *Catalog, local *snapshot.LocalStore, links *throttle.Links, openOther OpenStoreFunc) *Repositories {
+	return &Repositories{catalog: catalog, local: local, links: links, openOther: openOther, open: map[string]cachedRepository{}}
 }
 
 // options labels this node's locks in a repository with the ID of its local snapshot store. That ID survives a power
@@ -84,7 +85,7 @@ func (rp *Repositories) load(ctx context.Context, p records.BackupTarget) (cache
 	rp.mu.Lock()
 	cached := rp.open[p.Name]
 	rp.mu.Unlock()
-	backend, err := backupconfig.NewPacedBackend(p, rp.Links)
+	backend, err := backupconfig.NewPacedBackend(p, rp.links)
 	if err != nil {
 		return cachedRepository{}, err
 	}
@@ -180,7 +181,7 @@ func (rp *Repositories) store(ctx context.Context, p records.BackupTarget) (*sna
 // has no key, openOrInit generates a key and stores it in p. With anyKey, the target's other keys
 // are tried too.
 func (rp *Repositories) openOrInit(ctx context.Context, p *records.BackupTarget, anyKey, dryRun bool) (created bool, err error) {
-	backend, err := backupconfig.NewPacedBackend(*p, rp.Links)
+	backend, err := backupconfig.NewPacedBackend(*p, rp.links)
 	if err != nil {
 		return false, err
 	}
@@ -279,8 +280,8 @@ func oneLine(err error) string {
 
 // OpenTargetStore opens the snapshot store of the named backup target.
 func (rp *Repositories) OpenTargetStore(ctx context.Context, targetName string) (*snapshot.Store, error) {
-	if rp.OpenOther != nil {
-		if store, err := rp.OpenOther(ctx, targetName); store != nil || err != nil {
+	if rp.openOther != nil {
+		if store, err := rp.openOther(ctx, targetName); store != nil || err != nil {
 			return store, err
 		}
 	}

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"context"
 	"testing"
 
 	"vmctl/node/api"
@@ -9,6 +10,7 @@ import (
 	"vmctl/node/service/snapshots"
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/snapshot"
+	"vmctl/snapshot/repository"
 	"vmctl/store/needtest"
 	"vmctl/vm"
 	"vmctl/vm/disk"
@@ -22,15 +24,19 @@ func restorerWithBackup(n *agenttest.Agent, about snapshot.Record) *Restorer {
 	_, snap := lost.SnapshotOf(about)
 	lost.backup("nas", snap)
 
-	local := snapshot.NewLocalStore(n.T.TempDir())
-	repos := NewRepositories(NewCatalog(n.DB, n.Peers), local)
+	var spares *Spares
+	local := snapshot.NewLocalStoreWithSpares(n.T.TempDir(), func(ctx context.Context, ref repository.BlockRef) ([]byte, error) {
+		return spares.Find(ctx, ref)
+	})
+	repos := NewRepositories(NewCatalog(n.DB, n.Peers), local, nil, nil)
+	spares = NewSpares(repos, snapshots.NewStores(n.Base, n.DB, local), noSites{})
 	targets := NewTargets(n.Base, repos, n.Storage, n.Status, n.Remover)
 	_, err := targets.AddPlace(n.T.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir, Key: "key"})
 	n.Must(err)
 
 	snaps := snapshots.New(snapshots.NewStores(n.Base, n.DB, local), n.Remover, "")
 	cloner := snapshots.NewCloner(snaps, n.Capacity, n.Topology, n.Creator, n.Power, n.Remover, nil, disk.QEMUImg{})
-	instant := NewInstantRestorer(n.Base, repos, cloner, n.Editor, n.Power, n.Remover, "")
+	instant := NewInstantRestorer(n.Base, repos, spares, cloner, n.Editor, n.Power, n.Remover, "")
 	return NewRestorer(targets, instant, snapshots.NewRestorer(snaps, nil, n.Hardware, n.Capacity, n.Storage, n.Power), cloner, n.Hardware, n.Power)
 }
 

@@ -12,7 +12,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/service/agenttest"
-	"vmctl/node/service/snapshots"
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository/damagetest"
@@ -40,7 +39,6 @@ func TestSnapshotRestoreAcceptsLoss(t *testing.T) {
 	n.Must(err)
 
 	local := rs.targets.repos.local
-	NewSpares(rs.targets.repos, snapshots.NewStores(n.Base, n.DB, local), noSites{})
 	damagetest.RotLargestPack(t, local.Backend().String())
 	local.Opened().Repository().DropCache()
 	n.Must(os.RemoveAll(rs.targetDir(n)))
@@ -85,7 +83,7 @@ func TestCheckOfRecoveryPoints(t *testing.T) {
 	dir := b.addDirectoryTarget("nas") // stands in for a site's repository
 	rotten := b.backup("nas", b.snapshot("till", "rotten", snapshotstest.RandomBytes(1, 1<<18)))
 	gone := b.backup("nas", b.snapshot("till", "gone", []byte{1}))
-	b.repos.OpenOther = func(context.Context, string) (*snapshot.Store, error) { return rotten.store, nil }
+	b.repos.openOther = func(context.Context, string) (*snapshot.Store, error) { return rotten.store, nil }
 	check := func(o api.BackupCheckOptions) *api.BackupCheck {
 		work, err := b.CheckPlace(t.Context(), "dr:leeds", o, ignoreWork)
 		b.Must(err)
@@ -107,7 +105,7 @@ func TestCheckOfRecoveryPoints(t *testing.T) {
 	if len(found.Broken) != 1 || !strings.Contains(found.Broken[0], rotten.ID) {
 		t.Errorf("with a flipped bit, the check finds %+v", found)
 	}
-	b.Local.SetSpares(b.Local.Opened().Repository().ReadSpare)
+	b.FindSpare = b.Local.Opened().Repository().ReadSpare
 	found = check(api.BackupCheckOptions{})
 	if len(found.Broken) > 0 || found.Healed == 0 {
 		t.Errorf("with a spare, the check finds %+v", found)

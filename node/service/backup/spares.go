@@ -41,12 +41,9 @@ type outage struct {
 	retryAt time.Time
 }
 
-// NewSpares returns the Spares of a node, and makes all of its repositories use them.
+// NewSpares returns the Spares of a node.
 func NewSpares(repos *Repositories, stores *snapshots.Stores, sites OtherSites) *Spares {
-	s := &Spares{repos: repos, stores: stores, sites: sites}
-	repos.spares = s
-	repos.local.SetSpares(s.find)
-	return s
+	return &Spares{repos: repos, stores: stores, sites: sites}
 }
 
 type spareStore struct {
@@ -78,8 +75,8 @@ func (s *Spares) allStores() ([]spareStore, error) {
 	return all, err
 }
 
-// find implements repository.SpareFunc. Its error names the sources that could not be asked.
-func (s *Spares) find(ctx context.Context, ref repository.BlockRef) ([]byte, error) {
+// Find implements repository.SpareFunc. Its error names the sources that could not be asked.
+func (s *Spares) Find(ctx context.Context, ref repository.BlockRef) ([]byte, error) {
 	stores, err := s.allStores()
 	if err != nil {
 		return nil, err

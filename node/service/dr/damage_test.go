@@ -61,7 +61,7 @@ func TestRehearsalFailsOnDamageThatASpareHides(t *testing.T) {
 	disk := snapshotstest.RandomBytes(1, 1<<17)
 	point := hq.Snapshot("till", "point", disk)
 	source.Snapshot("till", "point", disk)
-	hq.Local.SetSpares(source.Local.Opened().Repository().ReadSpare)
+	hq.FindSpare = source.Local.Opened().Repository().ReadSpare
 	store := hq.Local.Opened()
 	fails := func() bool {
 		damage := watchForDamage(store, point.Key)

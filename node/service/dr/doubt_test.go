@@ -127,8 +127,7 @@ func TestAddingTheSiteStopsARestoredGuest(t *testing.T) {
 func TestGuestRestoredAtTheReceiverWaits(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
 		hq := newDestination(n, tillWithCPUs(1), nil)
-		n.Guests.SetStartGate(hq.w.Service)
-		n.Must(n.Guests.NoteRestored(hq.w.id, hq.w.id, false))
+		n.Must(n.Guests.StartGate().NoteRestored(hq.w.id, hq.w.id, false))
 		n.WantRefusal(hq.w.Confirm(t.Context(), hq.w.id), api.Unsafe, "site other holds it")
 
 		_, _, err := hq.w.claimByForce(t.Context(), time.Now(), api.DRPromoteOptions{}, offsite.Mapping{})

@@ -17,7 +17,6 @@ import (
 	"vmctl/snapshot"
 	"vmctl/store/needtest"
 	"vmctl/vm"
-	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
 
@@ -30,9 +29,7 @@ type destination struct {
 // newDestination returns the accepting site if former is nil, and otherwise the home that the guest has left with that spec.
 func newDestination(n *agenttest.Agent, theirs specs.Spec, former *specs.Spec) destination {
 	ctx := n.T.Context()
-	snaps := snapshots.New(snapshots.NewStores(n.Base, n.DB, snapshot.NewLocalStore(n.T.TempDir())), n.Remover, "")
-	cloner := snapshots.NewCloner(snaps, n.Capacity, n.Topology, n.Creator, n.Power, n.Remover, nil, disk.QEMUImg{Path: n.Hardware.Host.QEMUImg})
-	s := New(ctx, n.Base, n.DB, Deps{Hardware: n.Hardware, Capacity: n.Capacity, Topology: n.Topology, Power: n.Power, Snapshots: snaps, Cloner: cloner})
+	s := serviceOf(n)
 	d := destination{n, s.workerOf(theirs.UUID)}
 
 	claim := offsite.Claim{Tenure: offsite.Tenure{Generation: 1, Holder: "shop"}, Stage: offsite.Released, Site: "other", Former: former}

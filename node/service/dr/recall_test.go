@@ -11,11 +11,9 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/offsite"
-	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/guests"
-	"vmctl/node/service/snapshots"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 	"vmctl/store/releasetest"
@@ -29,13 +27,7 @@ func withEmptyDatabase(t *testing.T, id string, dirs map[string]string) shop {
 		n.Must(os.CopyFS(filepath.Join(n.StateDir, name), os.DirFS(from)))
 	}
 
-	pools, err := pool.Open(n.DB, n.Node, n.StateDir, func(string) {})
-	n.Must(err)
-	stores := snapshots.NewStores(n.Base, n.DB, snapshot.NewLocalStore(filepath.Join(n.StateDir, "snapshots")))
-	deps := Deps{Pools: pools, Hardware: n.Hardware, Capacity: n.Capacity, Power: n.Power, Snapshots: snapshots.New(stores, nil, "")}
-	s := shop{Agent: n, dr: New(t.Context(), n.Base, n.DB, deps), id: id}
-	n.Guests.SetStartGate(s.dr)
-	return s
+	return shop{Agent: n, dr: serviceOf(n), id: id}
 }
 
 func (s shop) loseDatabase(keptDir string) shop {

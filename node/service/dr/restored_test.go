@@ -118,7 +118,7 @@ func TestRestoredGuestNeedsTheLineOnlyForAColdStart(t *testing.T) {
 func TestPartnerThatWouldNotAskGetsNoReplica(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		s := newShop(n)
-		s.Must(s.Guests.NoteRestored(s.id, s.id, true))
+		s.Must(s.Guests.StartGate().NoteRestored(s.id, s.id, true))
 		s.Must(s.Guests.CheckPartner(s.id, "b"))
 
 		older := n.PeerInfo()

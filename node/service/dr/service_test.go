@@ -16,9 +16,7 @@ import (
 	"vmctl/node/offsite"
 	"vmctl/node/operation"
 	"vmctl/node/records"
-	"vmctl/node/replication"
 	"vmctl/node/service/agenttest"
-	"vmctl/node/service/storage"
 	"vmctl/node/task"
 	"vmctl/snapshot"
 	"vmctl/vm/specs"
@@ -35,12 +33,12 @@ func withShop(t *testing.T, test func(*testing.T, shop)) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) { test(t, newShop(n)) })
 }
 
+func serviceOf(n *agenttest.Agent) *Service { return n.Guests.StartGate().(*Service) }
+
 func newShop(n *agenttest.Agent) shop {
 	spec := agenttest.Spec("till", specs.ProtectNone)
 	spec.Autostart = true
-	deps := Deps{Power: n.Power, Capacity: n.Capacity, Hardware: n.Hardware, Diverged: storage.NewDiverged(n.Base, replication.DivergedDiskRetentionPolicy{})}
-	s := shop{n, New(n.T.Context(), n.Base, n.DB, deps), n.MustCreate(spec)}
-	n.Guests.SetStartGate(s.dr)
+	s := shop{n, serviceOf(n), n.MustCreate(spec)}
 	n.Must(s.dr.sites.Set("hq", &records.DRSite{ID: "shop"}))
 	n.Must(s.dr.enable(s.id, "till", records.DRGuest{RPO: time.Minute}))
 	return s

@@ -32,7 +32,6 @@ type Adopter struct {
 
 // NewAdopter returns an Adopter.
 func NewAdopter(base service.Base, core *lease.Driver, votes *vote.Service, leaseAlarms *LeaseAlarms) *Adopter {
-	votes.CountVote = base.Peers.Members.Gate().CountVote
 	return &Adopter{Base: base, core: core, votes: votes, leaseAlarms: leaseAlarms}
 }
 

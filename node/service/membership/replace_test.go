@@ -18,11 +18,13 @@ func TestReusedNameKeepsOlderHostsOut(t *testing.T) {
 			Generation: 1, Version: 1, Shrunk: true, Members: []records.RosterMember{{Name: "a"}, {Name: "b"}}, Installations: map[string]uint64{"c": 2},
 		}))
 		info := n.PeerInfo()
-		if n.SetPeerInfo(info); n.Reporter.GrowBlocker() != "" {
+		n.SetPeerInfo(info)
+		if n.Reporter.GrowBlocker() != "" {
 			t.Errorf("a pair of this release cannot grow: %s", n.Reporter.GrowBlocker())
 		}
 		info.MergesSettings = false
-		if n.SetPeerInfo(info); !strings.Contains(n.Reporter.GrowBlocker(), "upgrade") {
+		n.SetPeerInfo(info)
+		if !strings.Contains(n.Reporter.GrowBlocker(), "upgrade") {
 			t.Errorf("the obstacle to growing is %q", n.Reporter.GrowBlocker())
 		}
 		n.WantRefusal(membership.CheckMayJoin(n.Membership, t.Context(), transport.JoinRequest{Node: "d", Seats: true}), api.Conflict, "upgrade")

@@ -27,7 +27,7 @@ func (c *Cloner) chooseUUID(op *guest.Creation, snap snapshot.Record, isOriginal
 	if snap.RecoveryPoint { // a takeover has a claim, and a test guest is isolated
 		return id, nil
 	}
-	return id, c.Guests.NoteRestored(id, snap.VM, WasReplicated(snap))
+	return id, c.Guests.StartGate().NoteRestored(id, snap.VM, WasReplicated(snap))
 }
 
 // SameIdentityWarning is for a guest that takes the place of one that another cluster may have. No lease keeps the two apart.

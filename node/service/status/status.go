@@ -87,7 +87,7 @@ func (s *Service) LoginStatus(ctx context.Context, guestName string) (status api
 
 // Status returns the status summary of the node, the cluster and the guests.
 func (s *Service) Status(ctx context.Context) (api.Status, error) {
-	status := api.Status{Node: s.host.describe(), VMs: s.viewer.viewAll(ctx, s.Guests.List()), DR: s.viewer.copies()}
+	status := api.Status{Node: s.host.describe(), VMs: s.viewer.viewAll(ctx, s.Guests.List()), DR: s.viewer.otherSites.Copies()}
 	if cluster, err := s.reporter.Cluster(ctx); err == nil {
 		status.Cluster = &cluster
 	}

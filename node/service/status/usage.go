@@ -50,7 +50,7 @@ func (u *Usage) WithCachedStats() *Usage {
 
 // Status returns the status of this node and of the guests that it owns.
 func (u *Usage) Status(ctx context.Context) (api.Status, error) {
-	status := api.Status{Node: u.host.describe(), VMs: u.viewer.ownedVMs(ctx), DR: u.viewer.copies()}
+	status := api.Status{Node: u.host.describe(), VMs: u.viewer.ownedVMs(ctx), DR: u.viewer.otherSites.Copies()}
 	cluster, err := u.reporter.Cluster(ctx)
 	if err == nil {
 		status.Cluster = &cluster

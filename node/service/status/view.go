@@ -40,8 +40,7 @@ type Viewer struct {
 	topology     *topology.Service
 	reporter     *membership.Reporter
 	backupStatus func(uuid string) *api.GuestBackup // returns nil for a guest without backups
-	// DR is nil, or is set before the agent runs.
-	DR Copies
+	otherSites   Copies
 }
 
 // Copies describes the guests that are replicated with other sites.
@@ -51,27 +50,14 @@ type Copies interface {
 	CopyOf(uuid string) *api.DRGuest
 }
 
-func (s *Viewer) copies() []api.DRGuest {
-	if s.DR == nil {
-		return nil
-	}
-	return s.DR.Copies()
-}
-
-func (s *Viewer) copyOf(uuid string) *api.DRGuest {
-	if s.DR == nil {
-		return nil
-	}
-	return s.DR.CopyOf(uuid)
-}
-
 // NewViewer returns a Viewer.
 func NewViewer(base service.Base, core *lease.Driver, planner *guest.StartPlanner, storage *storage.Service, diverged *storage.Diverged,
 	uplinks *uplinks.Advisor, topology *topology.Service, reporter *membership.Reporter, backupStatus func(uuid string) *api.GuestBackup,
+	otherSites Copies,
 ) *Viewer {
 	return &Viewer{
 		Base: base, core: core, planner: planner, storage: storage, diverged: diverged, uplinks: uplinks, topology: topology,
-		reporter: reporter, backupStatus: backupStatus,
+		reporter: reporter, backupStatus: backupStatus, otherSites: otherSites,
 	}
 }
 
@@ -169,7 +155,7 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 			Durable: now.Record().OwnProtection().HoldsOutputAfterFlush(),
 		},
 		Kept: s.diverged.Describe(g), Promote: s.promotionAdvice(ctx, g), Filling: viewInstantRestore(now), Backup: s.backupStatus(g.ID),
-		DR:      s.copyOf(g.ID),
+		DR:      s.otherSites.CopyOf(g.ID),
 		Pending: now.Record().Pending.Describe(spec),
 	}
 	if pending, isPending := now.Record().PendingProtection(); isPending {

@@ -1,6 +1,7 @@
 package snapshotstest
 
 import (
+	"context"
 	"encoding/json"
 	"log/slog"
 	"math/rand/v2"
@@ -32,6 +33,10 @@ type Host struct {
 	Local  *snapshot.LocalStore
 	Events *eventstest.Fixture
 	t      *testing.T
+
+	// A test may replace these.
+	Gate      guest.StartGate
+	FindSpare repository.SpareFunc
 }
 
 // NewHost returns a standalone Host.
@@ -46,7 +51,8 @@ func newHost(t *testing.T, newMembers func(*testing.T, *store.DB) *cluster.Membe
 	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
-	h := &Host{DB: db, Local: snapshot.NewLocalStore(filepath.Join(dir, "snapshots")), Events: eventstest.NewFixture(t, db), t: t}
+	h := &Host{DB: db, Events: eventstest.NewFixture(t, db), Gate: guest.OpenGate{}, t: t}
+	h.Local = snapshot.NewLocalStoreWithSpares(filepath.Join(dir, "snapshots"), h.findSpare)
 	h.Base = service.Base{Node: "a", StateDir: dir, Journal: h.Events.Journal, Alarms: h.Events.Alarms, Log: log}
 	var err error
 	h.Self, err = cluster.RecordAgentStart(db, h.Node)
@@ -58,8 +64,16 @@ func newHost(t *testing.T, newMembers func(*testing.T, *store.DB) *cluster.Membe
 	h.Guests = guest.NewManager(guest.NodeDeps{
 		Name: h.Node, StateDir: dir, RuntimeDir: dir, RAMDir: dir, Snapshots: h.Local, DB: db, Log: log, Journal: h.Journal, Alarms: h.Alarms,
 		Core: core, Peers: h.Peers, Planner: guest.NewStartPlanner(h.Node, h.Peers, h.Journal, h.Alarms), Agent: servicetest.IdleAgent{},
+		StartGate: func() guest.StartGate { return h.Gate },
 	})
 	return h
+}
+
+func (h *Host) findSpare(ctx context.Context, ref repository.BlockRef) ([]byte, error) {
+	if h.FindSpare == nil {
+		return nil, repository.ErrNotFound
+	}
+	return h.FindSpare(ctx, ref)
 }
 
 // Must ends the test if err is not nil.
