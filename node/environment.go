@@ -9,7 +9,9 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/fence"
 	"vmctl/node/registry"
+	"vmctl/node/service/upgrades"
 	"vmctl/node/transport"
+	"vmctl/node/upgrade/installer"
 	"vmctl/vm"
 	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
@@ -23,6 +25,8 @@ type Environment interface {
 	// Network leads to the other nodes, and UnixSockets to the agent's own API.
 	Network() transport.Network
 	UnixSockets() transport.Sockets
+	// ConsoleSockets serves the web console, and leads to the consoles of other sites.
+	ConsoleSockets() transport.Sockets
 
 	// ProbeHost is vm.ProbeHost.
 	ProbeHost(accel string) (vm.Host, error)
@@ -33,6 +37,7 @@ type Environment interface {
 	// RunningGuards returns the guards of all agents on the host.
 	RunningGuards() []guard.LaunchConfig
 	CheckPrerequisites(vm.Platform, specs.Spec) error
+	PackageManager(stateDir, runtimeDir string) upgrades.PackageManager
 
 	// HasHardware reports whether there are memory, drives, bridges and a load to watch.
 	HasHardware() bool
@@ -50,6 +55,8 @@ func (thisHost) Boot() boottime.Boot { return boottime.Boot{} }
 func (thisHost) Network() transport.Network { return transport.TCP{} }
 
 func (thisHost) UnixSockets() transport.Sockets { return unixSockets{} }
+
+func (thisHost) ConsoleSockets() transport.Sockets { return tcpSockets{} }
 
 func (thisHost) ProbeHost(accel string) (vm.Host, error) { return vm.ProbeHost(accel) }
 
@@ -71,11 +78,24 @@ func (thisHost) CheckPrerequisites(p vm.Platform, spec specs.Spec) error {
 	return p.CheckPrerequisites(spec)
 }
 
+func (thisHost) PackageManager(stateDir, runtimeDir string) upgrades.PackageManager {
+	return installer.Host{StateDir: stateDir, RuntimeDir: runtimeDir}
+}
+
 func (thisHost) HasHardware() bool { return true }
 
 func (thisHost) RunsServiceLoops() bool { return true }
 
 func (thisHost) Advertise(*cluster.NodeInfo) {}
+
+// tcpSockets lacks the options that transport.TCP sets for the connections between nodes.
+type tcpSockets struct{}
+
+func (tcpSockets) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", addr)
+}
+
+func (tcpSockets) Listen(addr string) (net.Listener, error) { return net.Listen("tcp", addr) }
 
 type unixSockets struct{}
 

@@ -313,7 +313,8 @@ func (n *Node) newWebConsole(catalog *backup.Catalog) *web.Server {
 	around := web.Surroundings{Cluster: consoleCluster{n.config.Name, peers}, SourceOfToken: otherSites{n}.SourceOfToken}
 	return &web.Server{
 		Authenticator: web.NewAuthenticator(n.db, peers, around, record), Options: records.NewLocalSettings[api.ConsoleOptions](n.db, "console"),
-		Socket: n.APISocketPath(), CertificateDir: n.config.StateDir, Host: host, Links: peers.LinkShares(), BackupLocations: catalog.Locations,
+		Listen: n.env.ConsoleSockets().Listen, Socket: n.APISocketPath(), DialSocket: n.env.UnixSockets().Dial,
+		CertificateDir: n.config.StateDir, Host: host, Links: peers.LinkShares(), BackupLocations: catalog.Locations,
 		RecordEvent: record, Audit: n.trail, OnStatusChange: peers.TriggerSync, Alarm: n.alarm("console"), Log: n.log,
 	}
 }
@@ -425,7 +426,7 @@ func (n *Node) wireOtherSites(ctx context.Context, p *parts) error {
 	sites := dr.New(ctx, n.base, n.db, dr.Deps{
 		Pools: p.pools, Hardware: n.hardware, Capacity: p.capacity, Topology: p.topology, Power: p.power, Snapshots: p.snapshots, Cloner: p.cloner,
 		Diverged: n.diverged, Agent: n.ownClient(), ForeignBackups: p.targets.NewestForeign,
-		MarkReplicated: p.targets.MarkReplicated,
+		MarkReplicated: p.targets.MarkReplicated, Dial: n.env.ConsoleSockets().Dial,
 	})
 	attacher := attachments.NewAttacher(n.base, p.editor, p.snapshots, p.targets, sites)
 	n.backend.DR, n.backend.Attacher = sites, attacher
@@ -462,7 +463,8 @@ func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 }
 
 func (n *Node) wireUpgrades(_ context.Context, p *parts) error {
-	upgrader := upgrades.New(n.base, n.db, n.ownClient(), p.storage.UsedPaths, n.config.RuntimeDir, n.config.Version, n.config.BootID)
+	packages := n.env.PackageManager(n.config.StateDir, n.config.RuntimeDir)
+	upgrader := upgrades.New(n.base, n.db, n.ownClient(), packages, p.storage.UsedPaths, n.config.Version, n.config.BootID)
 	n.backend.Upgrader = upgrader
 	upgrader.AddRecoverer(p.recoverers)
 	n.runService(upgrader.Run)

@@ -90,7 +90,7 @@ func readToken(c *cli.Context) (string, error) {
 
 // acceptCertificate returns the pin for a host. Trust on first use does not extend to a site that was pinned before.
 func acceptCertificate(c *cli.Context, host remote.Host, old remote.Site) (pin string, err error) {
-	leaf, err := host.Certificate(c.Context)
+	leaf, err := remote.Site{}.Certificate(c.Context, host)
 	if err != nil {
 		return "", err
 	}

@@ -6,6 +6,7 @@ import (
 	"vmctl/node"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/components"
+	"vmctl/node/service/upgrades"
 	"vmctl/node/transport"
 	"vmctl/node/witness"
 	"vmctl/vm/memory"
@@ -13,6 +14,11 @@ import (
 )
 
 func init() { agenttest.Register(programs{}) }
+
+// environment adds the method whose result package agenttest cannot name.
+type environment struct{ agenttest.Environment }
+
+func (e environment) PackageManager(_, _ string) upgrades.PackageManager { return e.Packages() }
 
 type programs struct{}
 
@@ -23,7 +29,7 @@ func (programs) RunAgent(ctx context.Context, env agenttest.Environment, ready f
 		StateDir: settings.StateDir, RuntimeDir: settings.RuntimeDir, RAMDir: settings.RAMDir,
 		GuestMemory: settings.GuestMemory.String(), MemoryReserve: "0", Fence: settings.Fence, Labels: settings.Labels,
 		Accel: specs.AccelTCG, DirtyTracking: memory.TrackingByHashing, Jail: new(false),
-		Environment: env, Host: env, Log: env.Log(),
+		Environment: environment{env}, Host: env, Log: env.Log(),
 	}
 	return node.Run(ctx, config, func(n *node.Node) { ready(n.Components()) })
 }

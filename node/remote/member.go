@@ -26,7 +26,7 @@ const maxClusterBytes = 1 << 20
 // dialMember connects to a host, and checks that it is still in the site's cluster. A host that has left keeps its key and
 // its tokens, and would show an empty site.
 func (s Site) dialMember(ctx context.Context, host Host) (net.Conn, error) {
-	conn, err := host.dial(ctx, s.Links, s.pinCheck(host))
+	conn, err := s.dialTLS(ctx, host, s.pinCheck(host))
 	if err != nil || s.Cluster == "" && len(s.Hosts) == 1 {
 		return conn, err
 	}
@@ -43,7 +43,7 @@ func (s Site) dialMember(ctx context.Context, host Host) (net.Conn, error) {
 	if conn.Close(); err != nil {
 		return nil, err
 	}
-	return host.dial(ctx, s.Links, s.pinCheck(host))
+	return s.dialTLS(ctx, host, s.pinCheck(host))
 }
 
 // checkMember asks on the connection itself, which saves a second handshake on a slow link.

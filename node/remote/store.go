@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -32,6 +33,8 @@ type Site struct {
 	OnHostLeft func(warning string) `yaml:"-" json:"-"`
 	// Links, if not nil, paces what is sent to the site.
 	Links *throttle.Links `yaml:"-" json:"-"`
+	// Dial, if not nil, replaces TCP.
+	Dial func(ctx context.Context, addr string) (net.Conn, error) `yaml:"-" json:"-"`
 }
 
 // Host is the web console of one node.

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"vmctl/node/api"
-	"vmctl/node/throttle"
 )
 
 const (
@@ -94,7 +93,7 @@ func (t *transport) chooseHost(ctx context.Context, again bool) (Host, *http.Tra
 		case conn := <-unused:
 			return conn, nil
 		default:
-			_, conn, err := Site{Name: t.site.Name, Hosts: []Host{host}, Links: t.site.Links}.dialAny(ctx)
+			_, conn, err := Site{Name: t.site.Name, Hosts: []Host{host}, Links: t.site.Links, Dial: t.site.Dial}.dialAny(ctx)
 			return conn, err
 		}
 	}}
@@ -189,8 +188,15 @@ func (s Site) pinCheck(host Host) func(*x509.Certificate) error {
 
 func (h Host) address() string { return strings.TrimPrefix(h.URL, "https://") }
 
-// dial connects with TLS. accept, if not nil, replaces the check against this machine's CAs.
-func (h Host) dial(ctx context.Context, links *throttle.Links, accept func(*x509.Certificate) error) (net.Conn, error) {
+func (s Site) dialTCP(ctx context.Context, addr string) (net.Conn, error) {
+	if s.Dial != nil {
+		return s.Dial(ctx, addr)
+	}
+	return new(net.Dialer).DialContext(ctx, "tcp", addr)
+}
+
+// dialTLS connects with TLS. accept, if not nil, replaces the check against this machine's CAs.
+func (s Site) dialTLS(ctx context.Context, h Host, accept func(*x509.Certificate) error) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	config := &tls.Config{InsecureSkipVerify: accept != nil}
@@ -198,13 +204,13 @@ func (h Host) dial(ctx context.Context, links *throttle.Links, accept func(*x509
 		config.VerifyConnection = func(state tls.ConnectionState) error { return accept(state.PeerCertificates[0]) }
 	}
 
-	raw, err := new(net.Dialer).DialContext(ctx, "tcp", h.address())
+	raw, err := s.dialTCP(ctx, h.address())
 	if err != nil {
 		return nil, err
 	}
 
 	config.ServerName, _, _ = net.SplitHostPort(h.address()) // the dialer has accepted the address
-	conn := tls.Client(links.PaceBulk(raw, h.address()), config)
+	conn := tls.Client(s.Links.PaceBulk(raw, h.address()), config)
 	err = conn.HandshakeContext(ctx)
 	if err != nil {
 		raw.Close()
@@ -214,9 +220,9 @@ func (h Host) dial(ctx context.Context, links *throttle.Links, accept func(*x509
 	return conn, nil
 }
 
-// Certificate returns the certificate that the host presents, without trusting it.
-func (h Host) Certificate(ctx context.Context) (leaf *x509.Certificate, err error) {
-	conn, err := h.dial(ctx, nil, func(presented *x509.Certificate) error { leaf = presented; return nil })
+// Certificate returns the certificate that a host presents, without trusting it.
+func (s Site) Certificate(ctx context.Context, h Host) (leaf *x509.Certificate, err error) {
+	conn, err := s.dialTLS(ctx, h, func(presented *x509.Certificate) error { leaf = presented; return nil })
 	if err != nil {
 		return nil, api.Errorf(api.Unreachable, "connect to %s: %s", h.URL, dialFailure(err)).
 			WithHint("Run `vmctl console enable` on that host, and check that its port is open.")

@@ -45,7 +45,7 @@ func (s *Server) runDrill(w http.ResponseWriter, r *http.Request, _ Principal) {
 		return
 	}
 
-	agent := api.NewClient(s.Socket)
+	agent := s.agentClient()
 	defer agent.Close()
 
 	// The guest must return even if the page is closed, so neither the request's end nor a failed write stops the drill.
@@ -73,7 +73,7 @@ func (s *Server) runDrill(w http.ResponseWriter, r *http.Request, _ Principal) {
 func (s *Server) serveSupportArchive(w http.ResponseWriter, r *http.Request, _ Principal) {
 	ctx, cancel := context.WithTimeout(r.Context(), api.SupportArchiveTimeout)
 	defer cancel()
-	agent := api.NewClient(s.Socket)
+	agent := s.agentClient()
 	defer agent.Close()
 
 	var archive api.SupportArchive

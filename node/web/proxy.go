@@ -33,7 +33,7 @@ func (s *Server) proxyToAgent(w http.ResponseWriter, r *http.Request, who Princi
 	}
 	proxy := httputil.ReverseProxy{
 		Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", s.Socket)
+			return s.DialSocket(ctx, s.Socket)
 		}},
 		FlushInterval: -1, ErrorLog: slog.NewLogLogger(s.Log.Handler(), slog.LevelDebug),
 		Rewrite: func(p *httputil.ProxyRequest) {
@@ -67,7 +67,7 @@ func (s *Server) serveGuestConsole(w http.ResponseWriter, r *http.Request, _ Pri
 		return // Accept has sent the error response
 	}
 	defer socket.CloseNow()
-	agent := api.NewClient(s.Socket)
+	agent := s.agentClient()
 	defer agent.Close()
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()

@@ -30,7 +30,9 @@ const (
 type Server struct {
 	*Authenticator
 	Options         records.Settings[api.ConsoleOptions]
+	Listen          func(addr string) (net.Listener, error)
 	Socket          string // path of the agent's API socket
+	DialSocket      func(ctx context.Context, path string) (net.Conn, error)
 	CertificateDir  string // directory of the self-signed certificate
 	Host            string // address by which clients reach this host; if empty, the hostname
 	RecordEvent     func(kind, text string)
@@ -68,6 +70,8 @@ func (s *Server) Run(ctx context.Context) {
 	s.stopServing()
 }
 
+func (s *Server) agentClient() *api.Client { return api.NewClientWithDialer(s.Socket, s.DialSocket) }
+
 func (s *Server) stopServing() {
 	if s.stop != nil {
 		s.stop()
@@ -79,7 +83,7 @@ func (s *Server) serve(options api.ConsoleOptions) error {
 	if _, err := s.certificate(options); err != nil {
 		return err
 	}
-	listener, err := net.Listen("tcp", options.Listen)
+	listener, err := s.Listen(options.Listen)
 	if err != nil {
 		return err
 	}

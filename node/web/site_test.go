@@ -55,6 +55,10 @@ func newSite(t *testing.T, agent http.HandlerFunc) *site {
 	record := func(_, _ string) {}
 	s := &site{t: t, Server: &Server{
 		Authenticator: NewAuthenticator(db, records.LocalWriter{DB: db}, Surroundings{}, record), Options: records.NewLocalSettings[api.ConsoleOptions](db, "console"),
+		Listen: func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) },
+		DialSocket: func(ctx context.Context, path string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", path)
+		},
 		Socket: filepath.Join(dir, "api"), CertificateDir: dir, RecordEvent: record, Alarm: func(bool, string) {}, Log: slog.New(slog.DiscardHandler),
 	}}
 	s.Authenticator.PBKDF2Iterations = 1

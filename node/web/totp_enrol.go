@@ -42,7 +42,7 @@ func NewTOTPKey(ctx context.Context, agent *api.Client, user string) (TOTPKey, e
 
 // offerTOTPKey changes nothing, so every role may ask for a key with any label.
 func (s *Server) offerTOTPKey(w http.ResponseWriter, r *http.Request, _ Principal) {
-	agent := api.NewClient(s.Socket)
+	agent := s.agentClient()
 	defer agent.Close()
 
 	var picture bytes.Buffer

@@ -34,6 +34,8 @@ type Agent struct {
 	QEMU       *vmtest.Host
 	Watchdog   Watchdog
 	DeviceRoot string // stands in for / in the search for host devices
+	// InstallFailure, unless it is empty, is what the package manager reports instead of installing.
+	InstallFailure string
 
 	machine *machine
 	host    vm.Host
@@ -65,6 +67,13 @@ func New(t *testing.T) *Agent {
 // AddHost starts the agent of a new host, which is not in a cluster.
 func (s *Site) AddHost(name string) *Agent {
 	s.T.Helper()
+	n := s.newAgent(name)
+	s.Agents = append(s.Agents, n)
+	s.Start(name)
+	return n
+}
+
+func (s *Site) newAgent(name string) *Agent {
 	m := s.addMachine(name)
 	n := &Agent{T: s.T, Site: s, QEMU: m.qemu, DeviceRoot: filepath.Join(s.dir, name+"-root"), machine: m}
 	n.Node = name
@@ -76,8 +85,6 @@ func (s *Site) AddHost(name string) *Agent {
 
 	user := sockets{process: &process{site: s, machine: m}, areLocal: true}
 	n.Client = api.NewClientWithDialer(filepath.Join(m.runtimeDir(), "vmctl.sock"), user.Dial)
-	s.Agents = append(s.Agents, n)
-	s.Start(name)
 	return n
 }
 

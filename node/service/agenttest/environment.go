@@ -42,6 +42,11 @@ func (e Environment) UnixSockets() transport.Sockets {
 	return sockets{process: e.process, areLocal: true}
 }
 
+func (e Environment) ConsoleSockets() transport.Sockets { return sockets{process: e.process} }
+
+// Packages returns the host's package manager, which package nodetest gives the type that the agent expects.
+func (e Environment) Packages() PackageManager { return PackageManager{process: e.process} }
+
 func (e Environment) ProbeHost(accel string) (vm.Host, error) {
 	host := e.agent.host
 	host.Accel = accel

@@ -27,6 +27,7 @@ type machine struct {
 	boots    int
 	boot     boottime.Boot
 	process  *process // the latest one, or nil
+	packages packageRun
 }
 
 // process is one run of an agent or of the witness.
@@ -93,6 +94,7 @@ func (m *machine) newProcess(cancel context.CancelFunc) *process {
 	if !m.hasPower {
 		m.hasPower = true
 		m.boots++
+		m.packages = packageRun{}
 		m.boot = boottime.Simulate(fmt.Sprint(m.name, "-boot-", m.boots), uptimeAtStart)
 		m.site.network.onRepair()
 	}

@@ -24,6 +24,7 @@ type Site struct {
 	T       *testing.T
 	Agents  []*Agent
 	A, B, C *Agent // the first three, or nil
+	Second  *Agent // the host of AddSecondSite, which is not among Agents
 	QEMU    vmtest.Site
 
 	isDriven  bool
@@ -116,8 +117,10 @@ func (s *Site) close() {
 		machinesByStateDir.Delete(m.stateDir())
 	}
 	time.Sleep(s.afterlife)
-	for _, agent := range s.Agents {
-		agent.Client.Close()
+	for host := range s.machines {
+		if agent := s.Agent(host); agent != nil {
+			agent.Client.Close()
+		}
 	}
 	_ = os.RemoveAll(s.dir)
 
@@ -146,6 +149,9 @@ func (s *Site) isConnected(from, to string) bool {
 
 // Agent returns the agent of a host, or nil.
 func (s *Site) Agent(host string) *Agent {
+	if host == SecondSite {
+		return s.Second
+	}
 	i := slices.IndexFunc(s.Agents, func(a *Agent) bool { return a.machine.name == host })
 	if i < 0 {
 		return nil

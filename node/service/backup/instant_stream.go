@@ -23,6 +23,10 @@ import (
 
 // serveFromBackup exports the backup's disks to QEMU over NBD until block streaming is complete.
 func (ir *InstantRestorer) serveFromBackup(ctx context.Context, g *guest.Guest, from records.InstantRestore) error {
+	if len(from.Disks) == 0 {
+		return nil
+	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	exports, stalled := map[string]nbd.Export{}, stalledDisks{causes: map[string]error{}}

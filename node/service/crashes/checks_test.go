@@ -24,6 +24,8 @@ const patience = 3 * time.Minute
 type site struct {
 	*agenttest.Site
 	failedHosts []string
+	// hasIntervened is set once the user has done what the manual asks for after an interruption.
+	hasIntervened bool
 }
 
 // view is what the nodes report about a site that has come to rest.
@@ -79,12 +81,9 @@ func (s *site) observe() (view, error) {
 		v.facts["site/grown"] = yes
 	}
 
-	jobs, err := s.A.Client.Jobs(ctx)
+	err := s.checkNoJob()
 	if err != nil {
 		return v, err
-	}
-	if len(jobs) > 0 {
-		return v, fmt.Errorf("jobs remain: %+v", jobs)
 	}
 
 	for _, listed := range first.VMs {
@@ -106,6 +105,14 @@ func (s *site) observe() (view, error) {
 		v.guests = append(v.guests, guest)
 	}
 	return v, nil
+}
+
+func (s *site) checkNoJob() error {
+	jobs, err := s.A.Client.Jobs(s.T.Context())
+	if err == nil && len(jobs) > 0 {
+		return fmt.Errorf("jobs remain: %+v", jobs)
+	}
+	return err
 }
 
 func (s *site) checkCluster(status api.Status) error {

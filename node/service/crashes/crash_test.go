@@ -72,6 +72,21 @@ type recorder struct {
 	reached chan struct{}
 }
 
+// record begins to watch the steps of all hosts.
+func (s *site) record(c crash) *recorder {
+	r := &recorder{crash: c, hosts: s.hostNames(), counts: map[agenttest.Step]int{}, reached: make(chan struct{})}
+	s.OnStep(r.decide)
+	return r
+}
+
+// result returns the points of a case whose checks have returned err.
+func (r *recorder) result(err error) ([]point, error) {
+	if err == nil && r.crash.fault != "" && !r.isReached() {
+		err = errMissed
+	}
+	return r.passed, err
+}
+
 func (r *recorder) decide(step agenttest.Step) *agenttest.Fault {
 	if routine.MatchString(step.String()) {
 		return nil
@@ -132,6 +147,9 @@ func (s *site) stage(op operation) (v view, err error) {
 			return v, fmt.Errorf("prepare the operation: %w", err)
 		}
 	}
+	if s.Second != nil { // the guest may be there, and the hosts here may be off
+return v, nil
+}
 	return s.settle(nil)
 }
 
@@ -147,13 +165,41 @@ func placeReplica(ctx context.Context, s *site) error {
 // request is an operation's request in progress.
 type request struct {
 	done chan struct{}
-	err  error // valid once done is closed
+
+	// These are valid once done is closed.
+	err         error
+	hasTimedOut bool
 }
 
-func (r *request) hasSucceeded() bool {
+func (s *site) send(name string, call step) *request {
+	s.Note("request: %s", name)
+	r := &request{done: make(chan struct{})}
+	go func() {
+		defer close(r.done)
+		ctx, cancel := context.WithTimeout(s.T.Context(), 2*patience)
+		defer cancel()
+
+		r.err = call(ctx, s)
+		r.hasTimedOut = ctx.Err() != nil
+		s.Note("reply: %v", r.err)
+	}()
+	return r
+}
+
+func (r *request) wait() error {
+	<-r.done
+	if r.hasTimedOut {
+		return fmt.Errorf("the request does not return: %w", r.err)
+	}
+	return nil
+}
+
+func (r *request) hasSucceeded() bool { return r.hasReturned() && r.err == nil }
+
+func (r *request) hasReturned() bool {
 	select {
 	case <-r.done:
-		return r.err == nil
+		return true
 	default:
 		return false
 	}
@@ -169,22 +215,15 @@ func (s *site) run(c crash) ([]point, error) {
 		return nil, err
 	}
 
+	if c.operation.outcome != nil {
+		return s.runProcedure(c, before)
+	}
 	if c.operation.copies {
 		c.operation.changes = before.facts.withCopy(c.operation.changes)
 	}
 
-	recorder := &recorder{crash: c, hosts: s.hostNames(), counts: map[agenttest.Step]int{}, reached: make(chan struct{})}
-	s.OnStep(recorder.decide)
-	s.Note("request: %s", c.operation.name)
-	ctx, cancel := context.WithTimeout(s.T.Context(), 2*patience)
-	defer cancel()
-	r := &request{done: make(chan struct{})}
-	go func() {
-		defer close(r.done)
-		r.err = c.operation.request(ctx, s)
-		s.Note("reply: %v", r.err)
-	}()
-
+	recorder := s.record(c)
+	r := s.send(c.operation.name, c.operation.request)
 	expect := func(now view) error {
 		return errors.Join(checkAtomic(now.facts, before.facts, c.operation.changes, r.hasSucceeded(), s.failedHosts), s.checkBoots(c, now))
 	}
@@ -197,19 +236,15 @@ func (s *site) run(c crash) ([]point, error) {
 		return nil, err
 	}
 
-	<-r.done
-	if ctx.Err() != nil {
-		return nil, fmt.Errorf("the request does not return: %w", r.err)
+	err = r.wait()
+	if err != nil {
+		return nil, err
 	}
 	if c.operation.isRepeated && s.runsDespiteItsStop() {
-		r.err = c.operation.request(ctx, s)
+		r.err = c.operation.request(s.T.Context(), s)
 	}
 
-	err = s.check(expect)
-	if err == nil && c.fault != "" && !recorder.isReached() {
-		err = errMissed
-	}
-	return recorder.passed, err
+	return recorder.result(s.check(expect))
 }
 
 // awaitPoint returns when the fault has happened, or else when the operation has ended well and the site is at rest.
@@ -257,6 +292,9 @@ func (s *site) hostNames() (names []string) {
 	}
 	if len(names) == 2 {
 		names = append(names, agenttest.WitnessHost)
+	}
+	if s.Second != nil {
+		names = append(names, agenttest.SecondSite)
 	}
 	return names
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"vmctl/node/api"
 	"vmctl/vm/specs"
@@ -26,6 +27,8 @@ type operation struct {
 	prepare         []step // precede the request, and are not interrupted
 	request         step
 	changes         facts
+	// outcome, if it is set, makes the row a procedure.
+	outcome func(*site, *request) error
 }
 
 // guestKind says what the site has before an operation. The stand-in for QEMU runs no guest with disks.
@@ -48,7 +51,9 @@ const (
 	diskSize    = 1 * specs.MiB
 )
 
-var operations = []operation{
+var operations = slices.Concat(commands, upgradePlans, siteChanges)
+
+var commands = []operation{
 	{name: "rename", request: rename, changes: facts{"web": "web-new"}},
 	{name: "rename-stopped", guest: stoppedGuestWithDisk, request: rename, changes: facts{"web": "web-new"}},
 	{name: "migrate-offline", guest: stoppedGuestWithDisk, request: migrateTo("b"), changes: facts{"web/owner": "b"}},

@@ -44,7 +44,7 @@ func (s *Service) dial(ctx context.Context, name string, site records.DRSite, pu
 		client := remote.Site{
 			Name: name, Token: site.Token, Hosts: []remote.Host{{URL: host.URL, Pin: host.Pin}},
 			Remedy: fmt.Sprintf("vmctl dr site add %s %s --replace", name, host.URL), TokenCommand: "vmctl dr accept NAME --new-token",
-			Links: s.Peers.LinkShares(),
+			Links: s.Peers.LinkShares(), Dial: s.Dial,
 		}.Client()
 		limited, cancel := context.WithTimeout(ctx, connectTimeout)
 		conn, err := api.DRClient{Client: client}.OpenSession(limited, purpose, id)

@@ -2,6 +2,7 @@ package dr
 
 import (
 	"context"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -39,6 +40,8 @@ type Deps struct {
 	Snapshots *snapshots.Service
 	Cloner    *snapshots.Cloner
 	Agent     Agent
+	// Dial connects to the web console of another site.
+	Dial func(ctx context.Context, addr string) (net.Conn, error)
 	// ForeignBackups returns the newest backup of each of the other clusters' guests in a target.
 	ForeignBackups func(ctx context.Context, target string) ([]snapshots.Located, error)
 	// MarkReplicated, if set, marks a guest in all backup targets, and returns a warning for each that it could not mark.

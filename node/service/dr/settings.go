@@ -214,7 +214,7 @@ func (s *Service) AddSite(ctx context.Context, name string, o api.DRSiteOptions)
 		return api.DRSite{}, api.Errorf(api.Usage, "%s: give 1 to 16 URLs, and one fingerprint for each", attempt)
 	}
 	for i, url := range o.URLs {
-		host, err := pinnedHost(ctx, url, strings.Join(o.Fingerprints[min(i, len(o.Fingerprints)):min(i+1, len(o.Fingerprints))], ""), o.SystemCA, before)
+		host, err := s.pinnedHost(ctx, url, strings.Join(o.Fingerprints[min(i, len(o.Fingerprints)):min(i+1, len(o.Fingerprints))], ""), o.SystemCA, before)
 		if err != nil {
 			return api.DRSite{}, service.Prefixed(attempt, err)
 		}
@@ -237,11 +237,11 @@ func (s *Service) AddSite(ctx context.Context, name string, o api.DRSiteOptions)
 }
 
 // pinnedHost checks a host's certificate against its fingerprint, or else against the site's known keys.
-func pinnedHost(ctx context.Context, url, fingerprint string, trustsCAs bool, before records.DRSite) (host records.DRHost, err error) {
+func (s *Service) pinnedHost(ctx context.Context, url, fingerprint string, trustsCAs bool, before records.DRSite) (host records.DRHost, err error) {
 	if host.URL, err = remote.NormalizeURL(url); err != nil || trustsCAs {
 		return host, err
 	}
-	leaf, err := remote.Host{URL: host.URL}.Certificate(ctx)
+	leaf, err := remote.Site{Dial: s.Dial}.Certificate(ctx, remote.Host{URL: host.URL})
 	if err != nil {
 		return host, err
 	}

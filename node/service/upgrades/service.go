@@ -3,6 +3,7 @@ package upgrades
 import (
 	"cmp"
 	"context"
+	"io"
 	"slices"
 	"strings"
 	"sync"
@@ -20,11 +21,22 @@ import (
 	"vmctl/store"
 )
 
+// PackageManager installs packages on this host, and reboots it. installer.Host implements it, and describes each method.
+type PackageManager interface {
+	Check(ctx context.Context) error
+	Receive(ctx context.Context, content io.Reader) (sum string, _ error)
+	Uploaded(ctx context.Context, sum string) (path, version string, _ error)
+	Start(ctx context.Context, task installer.Task) error
+	Poll(ctx context.Context, taskID string) (upgrade.Run, error)
+	Reboot(ctx context.Context) error
+	Tidy(ctx context.Context) error
+}
+
 // Service implements api.Upgrader.
 type Service struct {
 	service.Base
 	agent           *api.Client
-	installer       installer.Host
+	installer       PackageManager
 	version, bootID string
 	usedPaths       func(own ...string) []string
 	plans           records.Settings[upgrade.Plan]     // by cluster, so that a joining host brings none
@@ -36,9 +48,11 @@ type Service struct {
 }
 
 // New returns a Service. agent is a client of this node's own API, and usedPaths adds the guests' storage to a list of directories.
-func New(base service.Base, db *store.DB, agent *api.Client, usedPaths func(...string) []string, runtimeDir, version, bootID string) *Service {
+func New(base service.Base, db *store.DB, agent *api.Client, packages PackageManager, usedPaths func(...string) []string,
+	version, bootID string,
+) *Service {
 	return &Service{
-		Base: base, agent: agent, installer: installer.Host{StateDir: base.StateDir, RuntimeDir: runtimeDir}, version: version, bootID: bootID,
+		Base: base, agent: agent, installer: packages, version: version, bootID: bootID,
 		usedPaths: usedPaths,
 		plans:     records.NewSharedSettings[upgrade.Plan](db, "upgrade-plan", base.Peers.TriggerSync),
 		progress:  records.NewSharedSettings[upgrade.Progress](db, "upgrade-progress", base.Peers.TriggerSync),

@@ -15,7 +15,7 @@ import (
 func TestStoredPlanOfTheRelease(t *testing.T) {
 	for _, host := range []string{"a", "b"} {
 		db := releasetest.Open(t, host+"/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
-		s := New(service.Base{Node: host}, db, nil, nil, "", "", "")
+		s := New(service.Base{Node: host}, db, nil, nil, nil, "", "")
 		progress := releasetest.WholeSettings(t, db, "upgrade-progress", s.progress.All)[host]
 
 		for _, plan := range releasetest.WholeSettings(t, db, "upgrade-plan", s.plans.All) {
