@@ -35,7 +35,7 @@ type Listener struct {
 
 	chosen atomic.Value // a string
 
-	mu     sync.Mutex // held while the node enters a cluster
+	mu     task.Mutex // held while the node enters a cluster
 	stop   func()     // ends the serving of the chosen address; nil before it has begun
 	closed bool
 }

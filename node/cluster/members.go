@@ -19,6 +19,7 @@ import (
 	"vmctl/node/lease"
 	"vmctl/node/model"
 	"vmctl/node/records"
+	"vmctl/node/task"
 	"vmctl/node/throttle"
 	"vmctl/node/transport"
 	"vmctl/node/transport/lineage"
@@ -48,7 +49,7 @@ type Members struct {
 	witnessAddrs sync.Map    // witnessAddr by ID
 	isVouchedFor atomic.Bool // a witness has admitted this run
 
-	admitMu sync.Mutex // held from the check of a join token until its use
+	admitMu task.Mutex // held from the check of a join token until its use
 
 	mu           sync.Mutex
 	record       MembershipRecord

@@ -46,8 +46,8 @@ func (so *Switchover) WhilePausedAtCheckpoint(ctx context.Context, m *state.Mach
 // continueAfterDrill unpauses the guest as soon as it has its lease again, unless it leaves or stops first.
 func (so *Switchover) continueAfterDrill(ctx context.Context, m *state.Machine) error {
 	g := so.guest
-	so.steps.unlock() // the wait lasts as long as the node is cut off, and a user must be able to stop the guest
-	defer so.steps.lock()
+	so.steps.Unlock() // the wait lasts as long as the node is cut off, and a user must be able to stop the guest
+	defer so.steps.Lock()
 	for ; g.IsOwner() && !so.lifetime.IsAgentStopping(); wait.Sleep(ctx, 20*time.Millisecond) {
 		if now := g.State(); now.Machine() != m || g.IsPausedByUser() {
 			return setSwitchoverEpoch(g, 0)

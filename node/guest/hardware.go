@@ -102,12 +102,12 @@ func (hw *Hardware) replug(ctx context.Context, m *state.Machine) bool {
 		if missing, err := g.Hotplugger(m).MissingDevices(ctx); len(missing) == 0 || ctx.Err() != nil {
 			return err == nil
 		}
-		if hw.steps.tryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
+		if hw.steps.TryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
 		}
 		wait.Sleep(ctx, time.Second/5)
 	}
-	defer hw.steps.unlock()
+	defer hw.steps.Unlock()
 	missing, err := g.Hotplugger(m).MissingDevices(ctx)
 	if len(missing) > 0 {
 		text := fmt.Sprintf("%s is missing %s of its spec; plugging it in again", g.Name(), strings.Join(missing, " and "))

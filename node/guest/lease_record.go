@@ -71,12 +71,12 @@ func (l *LeaseRecord) reconcileLeaseRecord(ctx context.Context) error {
 		if !l.leaseRecordDiffers(ctx) {
 			return nil
 		}
-		if l.steps.tryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
+		if l.steps.TryLock() { // never block: the lock's holder may be waiting for the guest's exit, which waits for this goroutine
 			break
 		}
 		wait.Sleep(ctx, time.Second/5)
 	}
-	defer l.steps.unlock()
+	defer l.steps.Unlock()
 	return l.RepairLeaseRecord(ctx)
 }
 

@@ -122,9 +122,9 @@ func (o *Operation) Step(step func() error) error { return o.all.steps.run(step)
 func (o *Operation) WithoutLock(attempt string, work func() error) error {
 	g := o.all.guest
 	before := g.State()
-	o.all.steps.unlock()
+	o.all.steps.Unlock()
 	err := work()
-	o.all.steps.lock()
+	o.all.steps.Lock()
 
 	switch now := g.State(); {
 	case !now.IsOwner() || now.Removed() || now.Epoch() != before.Epoch():

@@ -171,7 +171,7 @@ func (all *Operations) holders() (holders []operation.Holder) {
 func (all *Operations) activity() operation.Activity {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	return operation.Activity{Holders: all.holders(), IsInStep: all.steps.isHeld.Load()}
+	return operation.Activity{Holders: all.holders(), IsInStep: all.steps.IsLocked()}
 }
 
 // Cancel cancels the operations of the given kinds, and does not wait for their end.

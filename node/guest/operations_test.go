@@ -127,13 +127,13 @@ func TestALongStepLetsTheGuestGo(t *testing.T) {
 	t.Parallel()
 	g := newIdleGuest(t)
 	op := admit(t, g, operation.AddDisk)
-	g.steps.lock()
-	defer g.steps.unlock()
+	g.steps.Lock()
+	defer g.steps.Unlock()
 	err := op.WithoutLock("change", func() error {
-		if !g.steps.tryLock() {
+		if !g.steps.TryLock() {
 			return errors.New("a stop or a switchover would wait for the step")
 		}
-		defer g.steps.unlock()
+		defer g.steps.Unlock()
 		g.SetOwner("b", 9)
 		return nil
 	})

@@ -72,8 +72,8 @@ func Register[P operation.StoredParams[P]](all Recoverers, kind operation.Kind, 
 
 	recoverRecord := func(ctx context.Context, g *Guest, op operation.Record) (isCompleted bool, _ error) {
 		if r.InOneStep {
-			g.steps.lock()
-			defer g.steps.unlock()
+			g.steps.Lock()
+			defer g.steps.Unlock()
 		}
 		return r.Recover(ctx, g, operation.As[P](op))
 	}

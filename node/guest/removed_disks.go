@@ -121,10 +121,10 @@ func (rd *RemovedDisks) KeepRemovedDisks(ctx context.Context) error {
 
 // KeepRemovedDisksIfIdle calls KeepRemovedDisks unless a command holds the step lock, or a stored operation will.
 func (rd *RemovedDisks) KeepRemovedDisksIfIdle(ctx context.Context) error {
-	if rd.guest.OwnedOperations().Has(operation.OfKind(operation.AddDisk, operation.RemoveDisk)) || !rd.steps.tryLock() {
+	if rd.guest.OwnedOperations().Has(operation.OfKind(operation.AddDisk, operation.RemoveDisk)) || !rd.steps.TryLock() {
 		return nil
 	}
-	defer rd.steps.unlock()
+	defer rd.steps.Unlock()
 	return rd.KeepRemovedDisks(ctx)
 }
 

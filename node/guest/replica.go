@@ -41,8 +41,8 @@ type stoppedResyncer interface {
 func (rk *ReplicaKeeper) CompleteReplica(ctx context.Context) error {
 	g := rk.guest
 	rk.operations.CancelBackgroundWork()
-	rk.steps.lock()
-	defer rk.steps.unlock()
+	rk.steps.Lock()
+	defer rk.steps.Unlock()
 
 	now := g.State()
 	switch {

@@ -2,41 +2,17 @@ package guest
 
 import (
 	"context"
-	"sync"
-	"sync/atomic"
 
-	"vmctl/vm/wait"
+	"vmctl/node/task"
 )
 
 // stepLock serializes the steps of commands, also those of a stop or a switchover, which are no operations. A long operation holds
 // it only for its decisive steps. It is not reentrant.
-type stepLock struct {
-	mu     sync.Mutex
-	isHeld atomic.Bool // lets Activity look without making another goroutine's tryLock fail
-}
-
-func (l *stepLock) lock() {
-	l.mu.Lock()
-	l.isHeld.Store(true)
-}
-
-func (l *stepLock) tryLock() bool {
-	if !l.mu.TryLock() {
-		return false
-	}
-
-	l.isHeld.Store(true)
-	return true
-}
-
-func (l *stepLock) unlock() {
-	l.isHeld.Store(false)
-	l.mu.Unlock()
-}
+type stepLock struct{ task.Mutex }
 
 func (l *stepLock) run(step func() error) error {
-	l.lock()
-	defer l.unlock()
+	l.Lock()
+	defer l.Unlock()
 	return step()
 }
 
@@ -45,10 +21,10 @@ func (g *Guest) Step(step func() error) error { return g.steps.run(step) }
 
 // TryStep is like Step, but reports false instead of waiting.
 func (g *Guest) TryStep(step func()) (hasRun bool) {
-	if !g.steps.tryLock() {
+	if !g.steps.TryLock() {
 		return false
 	}
-	defer g.steps.unlock()
+	defer g.steps.Unlock()
 
 	step()
 	return true
@@ -57,12 +33,11 @@ func (g *Guest) TryStep(step func()) (hasRun bool) {
 // StepInBackground is like Step, but stops waiting when ctx is done. The running step may be waiting for the end of
 // background work that it has cancelled.
 func (g *Guest) StepInBackground(ctx context.Context, step func() error) error {
-	for !g.steps.tryLock() {
-		if !wait.Sleep(ctx, changePollInterval) {
-			return context.Cause(ctx)
-		}
+	err := g.steps.LockContext(ctx)
+	if err != nil {
+		return err
 	}
-	defer g.steps.unlock()
+	defer g.steps.Unlock()
 
 	return step()
 }

@@ -89,8 +89,8 @@ func (so *Switchover) SwitchOver(ctx context.Context) error {
 // is paused and its final checkpoint has been taken.
 func (so *Switchover) SwitchOverWithProgress(ctx context.Context, onPhase func(migrate.Phase)) error {
 	g := so.guest
-	so.steps.lock()
-	defer so.steps.unlock()
+	so.steps.Lock()
+	defer so.steps.Unlock()
 	timeout := switchoverTimeout
 	if g.RebootsOnSwitchover() {
 		timeout += g.Spec().StopTimeout()
@@ -175,8 +175,8 @@ func (so *Switchover) TransferStoppedGuest(ctx context.Context) error {
 	// Flush the disks before taking the step lock, so that the second flush, in RecordSwitchover, holds
 	// the lock only briefly. The second flush detects any error.
 	_ = so.primary.FsyncDisks()
-	so.steps.lock()
-	defer so.steps.unlock()
+	so.steps.Lock()
+	defer so.steps.Unlock()
 	st := so.guest.State()
 	if st.IsRunning() || st.MayBeStarting() || st.ShouldRun() {
 		return errors.New("it is being started")
@@ -279,8 +279,8 @@ func (so *Switchover) switchOverCold(ctx context.Context, m *state.Machine) erro
 // the partner has become the owner.
 func (so *Switchover) SwitchOverPostCopy(ctx context.Context, onPhase func(migrate.Phase)) error {
 	g := so.guest
-	so.steps.lock()
-	defer so.steps.unlock()
+	so.steps.Lock()
+	defer so.steps.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, switchoverTimeout)
 	defer cancel()
 	st := g.State()

@@ -26,7 +26,7 @@ func TestTransferStoppedFlushesFirst(t *testing.T) {
 		s.Probed, s.Record.Run = true, true
 		s.Record.Spec.Disks = []specs.Disk{{Name: "d0", Path: disk, Format: specs.FormatRaw}}
 	})
-	g.steps.lock() // simulate a running command
+	g.steps.Lock() // simulate a running command
 	result := make(chan error, 1)
 	go func() { result <- g.Switchover.TransferStoppedGuest(t.Context()) }()
 	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
@@ -40,7 +40,7 @@ func TestTransferStoppedFlushesFirst(t *testing.T) {
 			break
 		}
 	}
-	g.steps.unlock()
+	g.steps.Unlock()
 	if err := <-result; err == nil {
 		t.Error("a guest that should run was transferred as a stopped guest")
 	}

@@ -38,10 +38,10 @@ func (rk *ReplicaKeeper) ReleaseReplica(ctx context.Context) error {
 			return fmt.Errorf("%w: disk %s: %w", ErrDiskNotIntact, d.Name, err)
 		}
 	}
-	if !rk.steps.tryLock() {
+	if !rk.steps.TryLock() {
 		return nil
 	}
-	defer rk.steps.unlock()
+	defer rk.steps.Unlock()
 	if ctx.Err() != nil || !MayReleaseReplica(g.State()) {
 		return nil
 	}

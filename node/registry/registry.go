@@ -18,6 +18,7 @@ import (
 
 	"vmctl/node/model"
 	"vmctl/node/records"
+	"vmctl/node/task"
 	"vmctl/node/transport"
 	"vmctl/node/transport/keyring"
 )
@@ -50,7 +51,7 @@ type Registry struct {
 	Silence func(node string) time.Duration
 	Log     *slog.Logger
 
-	memberMu sync.Mutex // guards member, and is held during a bootstrap
+	memberMu task.Mutex // guards member, and is held during a bootstrap
 	member   *process
 
 	memberFailure atomic.Pointer[memberFailure]

@@ -8,7 +8,7 @@
 // # The bubble's clock
 //
 // The clock stands still while a goroutine waits for a sync.Mutex or a real socket. A test therefore hangs if the agent waits for
-// a timer or for another node under a sync.Mutex that a second goroutine wants. Make such a lock a channel.
+// a timer or for another node under a sync.Mutex that a second goroutine wants. Make such a lock a task.Mutex.
 //
 // This package imports the services, so their tests use it from an external test package.
 package agenttest

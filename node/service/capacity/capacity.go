@@ -11,6 +11,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/service"
 	"vmctl/node/service/hardware"
+	"vmctl/node/task"
 	"vmctl/vm/disk"
 	"vmctl/vm/host"
 	"vmctl/vm/specs"
@@ -25,12 +26,12 @@ type Service struct {
 	budget   *host.CheckpointRAMBudget
 
 	Provisioning ProvisioningGuests
-	admitting    chan struct{} // the admission lock; capacity 1
+	admitting    task.Mutex
 }
 
 // New returns a Service.
 func New(base service.Base, hardware *hardware.Service, ramDir string, memory specs.Size, budget *host.CheckpointRAMBudget) *Service {
-	return &Service{Base: base, hardware: hardware, RAMDir: ramDir, memory: memory, budget: budget, admitting: make(chan struct{}, 1)}
+	return &Service{Base: base, hardware: hardware, RAMDir: ramDir, memory: memory, budget: budget}
 }
 
 // OfHost returns a node's capacity for guests. That of another node is known only once it has advertised it.
@@ -114,8 +115,8 @@ func (s *Service) RecordForced(guest string, admitted admission.CheckWarnings) {
 // LockAdmission blocks the admission and registration of guests until release is called. Guests
 // that were already admitted continue to create their disks.
 func (s *Service) LockAdmission() (release func()) {
-	s.admitting <- struct{}{}
-	return func() { <-s.admitting }
+	s.admitting.Lock()
+	return s.admitting.Unlock
 }
 
 // CheckNotDefined returns an error if this node knows a guest with the name or UUID of a new one.

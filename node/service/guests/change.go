@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 
 	"vmctl/node/api"
 	"vmctl/node/events"
@@ -22,6 +21,7 @@ import (
 	"vmctl/node/service/status"
 	"vmctl/node/service/storage"
 	"vmctl/node/service/topology"
+	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/hostdev"
 	"vmctl/vm/specs"
@@ -36,7 +36,7 @@ type Editor struct {
 	topology *topology.Service
 	viewer   *status.Viewer
 
-	devicesMu sync.Mutex // held from the check that a host device is free until the change is stored
+	devicesMu task.Mutex // held from the check that a host device is free until the change is stored
 }
 
 // NewEditor returns an Editor.

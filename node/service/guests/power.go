@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"sync"
 	"time"
 
 	"vmctl/ha"
@@ -23,6 +22,7 @@ import (
 	"vmctl/node/service/status"
 	"vmctl/node/service/topology"
 	"vmctl/node/state"
+	"vmctl/node/task"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
@@ -36,7 +36,7 @@ type Power struct {
 	topology *topology.Service
 	viewer   *status.Viewer
 
-	startMu sync.Mutex // held from a guest's memory check until its desired state is "running"
+	startMu task.Mutex // held from a guest's memory check until its desired state is "running"
 }
 
 // NewPower returns a Power.

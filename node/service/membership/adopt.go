@@ -16,6 +16,7 @@ import (
 	"vmctl/node/registry"
 	"vmctl/node/service"
 	"vmctl/node/state"
+	"vmctl/node/task"
 	"vmctl/node/vote"
 )
 
@@ -26,7 +27,7 @@ type Adopter struct {
 	votes       *vote.Service
 	leaseAlarms *LeaseAlarms
 
-	rosterMu sync.Mutex // held while this node adopts a roster
+	rosterMu task.Mutex // held while this node adopts a roster
 	catchUps sync.WaitGroup
 }
 

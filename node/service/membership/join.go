@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,6 +20,7 @@ import (
 	"vmctl/node/registry"
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
+	"vmctl/node/task"
 	"vmctl/node/transport"
 	"vmctl/store"
 	"vmctl/vm/wait"
@@ -37,7 +37,7 @@ type Service struct {
 	reporter           *Reporter
 	fetchSoleSnapshots func(ctx context.Context, node string) (int, error) // copies what only that node has to this one
 
-	changeMu sync.Mutex // held while this node grows, shrinks or rebuilds the cluster
+	changeMu task.Mutex // held while this node grows, shrinks or rebuilds the cluster
 	unmerged atomic.Pointer[unmergedRoster]
 }
 

@@ -41,9 +41,9 @@ type Drainer struct {
 	serviceManager  StopTimeoutExtender
 
 	drain         drainProgress
-	shutdownMu    sync.Mutex // held during a drain for shutdown
+	shutdownMu    task.Mutex // held during a drain for shutdown
 	hasShutDown   bool       // such a drain has ended; belongs to shutdownMu
-	maintenanceMu sync.Mutex // held during a drain for maintenance
+	maintenanceMu task.Mutex // held during a drain for maintenance
 	shutdownOnce  sync.Once
 	shutdownDone  chan struct{}
 

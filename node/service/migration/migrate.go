@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"vmctl/migrate"
@@ -23,6 +22,7 @@ import (
 	"vmctl/node/service/storage"
 	"vmctl/node/service/topology"
 	"vmctl/node/service/uplinks"
+	"vmctl/node/task"
 	"vmctl/vm/wait"
 )
 
@@ -40,7 +40,7 @@ type Migrator struct {
 	topology *topology.Service
 	power    *guests.Power
 
-	capacityMu sync.Mutex // makes concurrent migrations check the destination's capacity one at a time
+	capacityMu task.Mutex // makes concurrent migrations check the destination's capacity one at a time
 }
 
 // NewMigrator returns a Migrator.

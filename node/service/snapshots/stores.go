@@ -10,6 +10,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/service"
+	"vmctl/node/task"
 	"vmctl/snapshot"
 	"vmctl/store"
 )
@@ -28,7 +29,7 @@ type Stores struct {
 	ages            snapshotAges // used only by Run
 	agesSaved       time.Time    // when ages was last stored; used only by Run
 	needsPrune      atomic.Bool  // the store may hold unreferenced data
-	syncMu          sync.Mutex   // held during syncCopies
+	syncMu          task.Mutex   // held during syncCopies
 
 	pointGarbage pointGarbage
 	missedAt     time.Time // when a prune has last found records missing; used only by Run

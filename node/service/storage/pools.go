@@ -17,6 +17,7 @@ import (
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
 	"vmctl/node/service/hardware"
+	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/specs"
 )
@@ -32,7 +33,7 @@ type Service struct {
 
 	Space *SpaceTracker
 
-	moveMu sync.Mutex // allows one move of a pool at a time
+	moveMu task.Mutex // allows one move of a pool at a time
 
 	volumeUse sync.Map // bytes by path
 }

@@ -6,7 +6,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"vmctl/node/peerapi"
 	"vmctl/node/records"
 	"vmctl/node/service"
+	"vmctl/node/task"
 	"vmctl/node/unlock"
 	"vmctl/node/upgrade"
 	"vmctl/node/upgrade/installer"
@@ -42,7 +42,7 @@ type Service struct {
 	plans           records.Settings[upgrade.Plan]     // by cluster, so that a joining host brings none
 	progress        records.Settings[upgrade.Progress] // by node
 
-	commandMu sync.Mutex                       // held while the plan or the package file changes
+	commandMu task.Mutex                       // held while the plan or the package file changes
 	unstored  atomic.Pointer[upgrade.Progress] // a halt for which the disk has no room
 	waiting   atomic.Value                     // of string
 }
