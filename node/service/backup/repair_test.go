@@ -97,7 +97,7 @@ func (b rotten) stream() (read []byte, finish func(api.FinishRestoreOptions) ([]
 	g := b.AddGuest("web")
 	from := snapshots.StreamFrom(b.found.Snapshot, "nas")
 	b.Must(g.UpdateRecord(func(r *records.Guest) { r.InstantRestore = from }))
-	ir := &InstantRestorer{Base: b.Host.Base, repos: b.repos}
+	ir := &InstantRestorer{Base: b.Host.Base, repos: b.repos, spares: b.repairer.spares}
 	disks, end := ir.beginServing(g, *from, func(string, error) {})
 	disks[0].NBDExports(ctx)
 

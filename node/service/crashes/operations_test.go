@@ -77,6 +77,8 @@ var commands = []operation{
 	{name: "reboot-with-pending", reboots: true, withoutFailover: true, prepare: []step{deferMemory}, request: act(api.Reboot), changes: facts{
 		"web/pending": "", "web/memory": (2 * guestMemory).String(),
 	}},
+	{name: "start-with-pending", reboots: true, prepare: []step{deferMemory, act(api.Kill)}, request: act(api.Start), outcome: checkPendingApplied},
+	{name: "drill", level: specs.ProtectResume, withoutFailover: true, request: drill, changes: facts{"web/owner": "b"}},
 
 	{name: "protect", level: specs.ProtectNone, request: setProtection("level", specs.ProtectRestart), changes: facts{"web/level": specs.ProtectRestart}},
 	{name: "unprotect", request: setProtection("level", specs.ProtectNone), changes: facts{"web/level": specs.ProtectNone}},
@@ -93,6 +95,8 @@ var commands = []operation{
 	{name: "clone-elsewhere", guest: stoppedGuest, copies: true, request: cloneTo("b", true), changes: facts{"copy/owner": "b", "copy/run": yes}},
 	{name: "import", guest: stoppedGuestWithDisk, copies: true, prepare: []step{export}, request: importCopy},
 	{name: "restore-backup", guest: stoppedGuestWithDisk, copies: true, prepare: []step{backUp}, request: restoreCopy},
+	{name: "instant-restore", guest: stoppedGuest, copies: true, prepare: []step{backUp}, request: restoreInstantly, changes: facts{"copy/run": yes}},
+	{name: "rekey", guest: stoppedGuestWithDisk, prepare: []step{backUp}, request: rekey, outcome: checkBackupOpens},
 
 	{name: "grow", hosts: 2, request: grow, changes: facts{"site/grown": yes}},
 	{name: "shrink", hosts: 2, prepare: []step{grow, rest}, request: shrink, changes: facts{"site/grown": ""}},
@@ -167,6 +171,26 @@ func removeDisk(ctx context.Context, s *site) error {
 	return errorOf(api.DeviceClient{Client: s.A.Client}.Remove(ctx, sweptGuest, "disks", "data", true))
 }
 
+// checkPendingApplied accepts a guest that has its change but no start, and not the reverse.
+func checkPendingApplied(s *site, r *request) error {
+	v, err := s.observe()
+	if err != nil {
+		return err
+	}
+
+	isApplied := v.facts["web/memory"] == (2 * guestMemory).String()
+	isPending := v.facts["web/pending"] == yes
+	runs := v.facts["web/run"] == yes
+	if isApplied == isPending || (runs && !isApplied) || (r.hasSucceeded() && !runs) {
+		return fmt.Errorf("the start has replied %v, and left %v", r.err, v.facts)
+	}
+	return nil
+}
+
+func drill(ctx context.Context, s *site) error {
+	return errorOf(s.A.Client.Drill(ctx, sweptGuest, api.DrillOptions{}))
+}
+
 func drain(ctx context.Context, s *site) error {
 	result, err := s.A.Client.Maintenance(ctx, true)
 	if err == nil && len(result.Stay) > 0 {
@@ -222,6 +246,27 @@ func backUp(ctx context.Context, s *site) error {
 func restoreCopy(ctx context.Context, s *site) error {
 	client := api.BackupClient{Client: s.A.Client}
 	return errorOf(client.Restore(ctx, sweptGuest, api.BackupRestoreOptions{As: copiedGuest}, ignoreProgress))
+}
+
+func restoreInstantly(ctx context.Context, s *site) error {
+	client := api.BackupClient{Client: s.A.Client}
+	return errorOf(client.Restore(ctx, sweptGuest, api.BackupRestoreOptions{As: copiedGuest, Instant: true}, ignoreProgress))
+}
+
+func rekey(ctx context.Context, s *site) error {
+	return errorOf(api.BackupClient{Client: s.A.Client}.Rekey(ctx, "nas", api.RekeyOptions{Key: "the new key of the backup target"}))
+}
+
+// checkBackupOpens checks that the stored key fits the repository.
+func checkBackupOpens(s *site, _ *request) error {
+	_, err := s.observe()
+	if err != nil {
+		return err
+	}
+
+	s.OnStep(nil)
+	s.A.Restart() // an open repository needs no key
+	return errorOf(api.BackupClient{Client: s.A.Client}.Check(s.T.Context(), "nas", api.BackupCheckOptions{}, ignoreProgress))
 }
 
 func grow(ctx context.Context, s *site) error {

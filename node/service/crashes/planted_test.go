@@ -56,6 +56,12 @@ var plantedFaults = map[string]operation{
 	"does not report PROTECTED": {request: func(ctx context.Context, s *site) error {
 		return s.A.Client.RemoveWitness(ctx)
 	}},
+	"has the alarm": {guest: noGuest, request: func(_ context.Context, s *site) error {
+		s.B.Alarms.RaiseOrClear("operation-stuck", "", true, "planted")
+		return nil
+	}},
+	"the move has succeeded, but": {prepare: []step{replicate}, request: doNothing, outcome: checkMoved(false)},
+	"the plan has left a lease":   {request: startUpgrade(false), outcome: checkUpgraded},
 	"jobs remain": {request: func(ctx context.Context, s *site) error {
 		s.A.QEMU.OnPowerButton = func() bool { return false }
 		go func() { _, _ = s.A.Client.Act(context.WithoutCancel(ctx), sweptGuest, api.Reboot, time.Hour) }()

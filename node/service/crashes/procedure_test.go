@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// runProcedure runs a case of a procedure: an operation that goes on for long after its request, and that its own outcome checks.
+// runProcedure runs a case of a procedure: an operation with several commit points, or with a result that facts cannot describe.
 // outcome is polled from the reply on, until it returns nil. It also plays the user's part.
 func (s *site) runProcedure(c crash, before view) ([]point, error) {
 	recorder := s.record(c)
@@ -28,13 +28,11 @@ func (s *site) runProcedure(c crash, before view) ([]point, error) {
 	switch {
 	case recorder.isReached():
 		err = s.recover(recorder, before)
+		if err == nil {
+			err = s.Await(patience, hasEnded)
+		}
 	case r.hasReturned() && r.err != nil:
 		err = fmt.Errorf("without a fault: %w", r.err)
 	}
-	if err != nil {
-		return nil, err
-	}
-
-	err = s.Await(2*patience, hasEnded)
 	return recorder.result(errors.Join(err, r.wait(), s.checkBoots(c, before)))
 }

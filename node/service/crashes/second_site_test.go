@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"vmctl/node/api"
 	"vmctl/node/service/agenttest"
@@ -17,7 +18,7 @@ var siteChanges = []operation{
 		name: "dr-failback", reboots: true, withoutFailover: true, prepare: []step{replicate, moveSite(false), awaitOneHolder},
 		request: moveSite(true), outcome: checkMoved(true),
 	},
-{name: "dr-promote", reboots: true, withoutFailover: true, prepare: []step{replicate, loseHome}, request: promote, outcome: checkPromoted},
+	{name: "dr-promote", reboots: true, withoutFailover: true, prepare: []step{replicate, loseHome}, request: promote, outcome: checkPromoted},
 }
 
 func replicate(ctx context.Context, s *site) error {
@@ -45,6 +46,10 @@ func moveSite(goesHome bool) step {
 
 func checkMoved(goesHome bool) func(*site, *request) error {
 	return func(s *site, r *request) error {
+		if r.err != nil && !s.hasIntervened && strings.Contains(api.AsError(r.err).Hint, "`vmctl vm start web`") {
+			s.hasIntervened = act(api.Start)(s.T.Context(), s) == nil
+		}
+
 		isAtHome, err := s.findHolder()
 		if err == nil && r.hasSucceeded() && isAtHome != goesHome {
 			return errors.New("the move has succeeded, but the guest has not moved")

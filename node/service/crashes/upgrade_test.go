@@ -28,7 +28,7 @@ func shortenLease(ctx context.Context, s *site) error {
 
 func startUpgrade(withSystem bool) step {
 	return func(ctx context.Context, s *site) error {
-		options := api.UpgradeOptions{To: nextVersion, System: withSystem, SoakSeconds: 1, ConfirmUnlocks: true}
+		options := api.UpgradeOptions{To: nextVersion, System: withSystem, SoakSeconds: 1, TimeoutSeconds: 40, ConfirmUnlocks: true}
 		return errorOf(s.A.Client.StartUpgrade(ctx, options, nil))
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/node/state"
 	"vmctl/node/task"
+	"vmctl/node/transport"
 	"vmctl/snapshot"
 	"vmctl/vm/disk"
 )
@@ -71,6 +72,7 @@ func (s shop) addChangingHQ(tenure func() offsite.Tenure) *httptest.Server {
 		_ = session.Serve(ctx, offsite.Handler{List: func() (offsite.Listing, error) { return listing, nil }})
 	}))
 	s.T.Cleanup(server.Close)
+	s.dr.Dial = transport.TCP{}.Dial // the server is outside the simulated network
 
 	fingerprint := api.CertificateFingerprint(server.Certificate())
 	_, err := s.dr.AddSite(ctx, "hq", api.DRSiteOptions{URLs: []string{server.URL}, Fingerprints: []string{fingerprint}, Token: tokenPrefix + "x", Replace: true})

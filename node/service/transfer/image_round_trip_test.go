@@ -1,0 +1,50 @@
+package transfer_test
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/node/service/agenttest"
+	"vmctl/vm/specs"
+)
+
+func TestImageSurvivesExportAndImport(t *testing.T) {
+	for _, format := range []string{api.ExportOVA, api.ExportVMDK, specs.FormatQcow2} {
+		t.Run(format, func(t *testing.T) {
+			n := agenttest.New(t)
+			n.MustCreateWithData("web")
+			export := api.ExportOptions{Path: filepath.Join(t.TempDir(), "web."+format), Format: format}
+			_, err := n.Client.ExportGuest(t.Context(), "web", export, agenttest.IgnoreProgress)
+			n.Must(err)
+			wantNoTraceOfTheExport(n)
+
+			_, err = n.Client.ImportGuest(t.Context(), api.ImportOptions{Path: export.Path, Name: "copy", Force: true}, agenttest.IgnoreProgress)
+			n.Must(err)
+			n.WantData("copy")
+		})
+	}
+}
+
+func TestFailedExportRemovesItsSnapshot(t *testing.T) {
+	n := agenttest.New(t)
+	n.MustCreateWithData("web")
+	export := api.ExportOptions{Path: filepath.Join(t.TempDir(), "web.ova"), Format: api.ExportOVA}
+	n.Must(os.WriteFile(export.Path+".part", nil, 0o600))
+
+	_, err := n.Client.ExportGuest(t.Context(), "web", export, agenttest.IgnoreProgress)
+	n.WantRefusal(err, api.Conflict, ".part")
+	wantNoTraceOfTheExport(n)
+}
+
+func wantNoTraceOfTheExport(n *agenttest.Agent) {
+	n.T.Helper()
+	snapshots, err := n.Client.Snapshots(n.T.Context(), "web")
+	n.Must(err)
+	operations, err := n.Guests.HostOperations()
+	n.Must(err)
+	if len(snapshots) > 0 || len(operations) > 0 {
+		n.T.Errorf("the export has left the snapshots %+v and the operations %+v", snapshots, operations)
+	}
+}
