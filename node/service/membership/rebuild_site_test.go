@@ -25,9 +25,11 @@ func TestSurvivorRebuildsTheCluster(t *testing.T) {
 		s.Must(err)
 		s.A.MustRun(agenttest.Spec("new", specs.ProtectNone))
 
-		_, err = s.A.Client.PromoteWithHostsOff(t.Context(), "web", true, []string{"b", "c"})
-		s.Must(err)
-		time.Sleep(5 * time.Second)
+		for _, lost := range []string{"b", "c"} {
+			_, err = s.A.Client.RemoveNode(t.Context(), lost, true)
+			s.Must(err)
+		}
+		time.Sleep(20 * time.Second)
 		s.WantExecution(id, vmtest.Execution{Host: "a", Boot: 1})
 	})
 }
