@@ -123,6 +123,24 @@ func (a *Manager) IsAgentStopping() bool {
 	return a.ctx != nil && a.ctx.Err() != nil
 }
 
+// Discard deletes the files of a new guest that has got no lease record. It reports false if the agent stops first, because
+// that record may then be stored after all. The next agent completes or undoes the creation.
+func (a *Manager) Discard(g *Guest) (isDiscarded bool) {
+	a.mu.Lock()
+	ctx := a.ctx
+	a.mu.Unlock()
+	if ctx == nil || ctx.Err() != nil {
+		return false
+	}
+
+	g.MarkRemoved()
+	select {
+	case <-g.Removal.CleanupDone():
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
 // WaitForQEMUAdoption waits until the agent has checked every guest for a QEMU process left by a
 // previous agent, and has adopted those that it found. It gives up after timeout, because a frozen
 // guest cannot be adopted until it has a new lease.

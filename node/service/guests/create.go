@@ -409,8 +409,9 @@ func (c *Creator) store(ctx context.Context, g *guest.Guest, op *guest.Creation)
 	if err = c.topology.AddToLeaseCore(ctx, g, record.Epoch); err == nil {
 		return nil
 	}
-	g.MarkRemoved()
-	<-g.Removal.CleanupDone()
+	if !c.Guests.Discard(g) {
+		return err
+	}
 	return errors.Join(err, c.db.Update(func(tx *store.Tx) error {
 		if former != nil { // put the removed guest's tombstone back, because other nodes may not have seen it yet
 			_, err := records.Guests.Put(tx, g.ID, *former)
