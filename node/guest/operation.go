@@ -18,6 +18,8 @@ type Operation struct {
 	all    *Operations
 	cancel context.CancelFunc // nil for a creation
 	ending operation.Ending   // only the command's goroutine uses it
+	// wasProtected is set if the guest had protection at the admission. Its partner would take it over until it hears otherwise.
+	wasProtected bool
 
 	holder    operation.Holder // guarded by all.mu
 	wasStored atomic.Bool
@@ -160,6 +162,10 @@ func (o *Operation) finish(result *error) {
 	}
 }
 
+func (o *Operation) concernsPartner() bool {
+	return o.wasProtected || o.all.guest.HasConfiguredProtection()
+}
+
 // endSyncTimeout limits the wait for the partner to learn that an operation has ended.
 const endSyncTimeout = 2 * time.Second
 
@@ -172,7 +178,7 @@ func (o *Operation) end() (isKnown bool) {
 
 	// A failover to a partner that knows only an earlier step would undo what the command is about to report.
 	partner := g.State().Partner()
-	if !isDropped || !g.HasConfiguredProtection() || !o.all.peers.IsReachable(partner) {
+	if !isDropped || !o.concernsPartner() || !o.all.peers.IsReachable(partner) {
 		return false
 	}
 
@@ -189,7 +195,7 @@ func (o *Operation) end() (isKnown bool) {
 func (o *Operation) checkSurvivesFailover() error {
 	g := o.all.guest
 	mayFailOver := func(now state.State) bool {
-		return now.IsRunning() && g.HasConfiguredProtection() && !now.IsReplicaOutdatedConfirmed()
+		return now.IsRunning() && o.concernsPartner() && !now.IsReplicaOutdatedConfirmed()
 	}
 
 	now := g.State() // soon either the replica is outdated or the lease expires

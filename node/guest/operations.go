@@ -69,6 +69,8 @@ func (all *Operations) admit(ctx context.Context, command Command) (context.Cont
 		o.cancel()
 		return ctx, nil, err
 	}
+
+	o.wasProtected = all.guest.HasConfiguredProtection()
 	return ctx, o, nil
 }
 

@@ -2,6 +2,7 @@ package guest
 
 import (
 	"context"
+	"fmt"
 	"sync/atomic"
 	"time"
 
@@ -94,32 +95,53 @@ const stopConfirmTimeout = 2 * time.Second
 // SetShouldRun stores whether the guest should run, both in the guest record and in the lease core,
 // which propagates the setting to the partner and the third vote.
 func (pw *Power) SetShouldRun(ctx context.Context, shouldRun bool) error {
-	g := pw.guest
-	if shouldRun {
-		pw.dropCheckpointBeforeStart(ctx)
+	if !shouldRun {
+		_, err := pw.OrderStop(ctx)
+		return err
 	}
+
+	pw.dropCheckpointBeforeStart(ctx)
+	return pw.storeDesiredState(ctx, true)
+}
+
+// OrderStop is SetShouldRun for a stop, and warns if a failover may undo it.
+func (pw *Power) OrderStop(ctx context.Context) (warnings []string, _ error) {
+	g := pw.guest
+	before := g.State()
+	err := pw.storeDesiredState(ctx, false)
+	if err != nil {
+		return nil, err
+	}
+	pw.clearStartAlarm() // a stopped guest is not expected to start
+	if !before.Record().Run {
+		return nil, nil
+	}
+
+	// Until the partner or the third vote knows of the stop, a failover would restart the guest. The stop
+	// remains in effect even if neither answers.
+	ctx, cancel := context.WithTimeout(ctx, stopConfirmTimeout)
+	defer cancel()
+	if g.Await(ctx, func(s *state.State) bool { return s.AckedLeaseChangeCount() != before.AckedLeaseChangeCount() }) == nil {
+		return nil, nil
+	}
+
+	now := g.State()
+	g.Log.Warn("neither the partner nor the third vote has confirmed that the guest must stay stopped", "partner", now.Partner())
+	if !g.HasConfiguredProtection() || now.IsReplicaOutdatedConfirmed() {
+		return nil, nil
+	}
+	return []string{fmt.Sprintf("%s that %s must stay stopped, so a failover may start it again; see `vmctl status` on node %s",
+		nobodyConfirms(g), g.Name(), now.Partner())}, nil
+}
+
+func (pw *Power) storeDesiredState(ctx context.Context, shouldRun bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	before := g.State()
 	err := pw.lease.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.SetRun{ID: id, Guest: guest, Run: shouldRun} })
 	if err != nil {
 		return err
 	}
-	if err := g.UpdateRecord(func(r *records.Guest) { r.Run = shouldRun }); err != nil || shouldRun {
-		return err
-	}
-	pw.clearStartAlarm() // a stopped guest is not expected to start
-	if before.Record().Run == shouldRun {
-		return nil
-	}
-	// Until the partner or the third vote knows of the stop, a failover would restart the guest. The stop
-	// remains in effect even if neither answers.
-	confirmCtx, cancel := context.WithTimeout(ctx, stopConfirmTimeout)
-	defer cancel()
-	if g.Await(confirmCtx, func(s *state.State) bool { return s.AckedLeaseChangeCount() != before.AckedLeaseChangeCount() }) != nil {
-		g.Log.Warn("neither the partner nor the third vote has confirmed that the guest must stay stopped", "partner", g.State().Partner())
-	}
-	return nil
+	return pw.guest.UpdateRecord(func(r *records.Guest) { r.Run = shouldRun })
 }
 
 // dropCheckpointBeforeStart makes sure that a failover of a stopped guest's start boots it. From the moment at which the

@@ -72,8 +72,8 @@ var commands = []operation{
 	{name: "remove", request: remove, changes: facts{"web": ""}},
 	{name: "remove-stopped", guest: stoppedGuestWithDisk, request: remove, changes: facts{"web": ""}},
 	{name: "start", guest: stoppedGuest, request: act(api.Start), changes: facts{"web/run": yes}},
-	{name: "stop", isRepeated: true, request: act(api.Stop), changes: facts{"web/run": ""}},
-	{name: "kill", isRepeated: true, request: act(api.Kill), changes: facts{"web/run": ""}},
+	{name: "stop", isRepeated: true, request: actWithoutWarning(api.Stop), changes: facts{"web/run": ""}},
+	{name: "kill", isRepeated: true, request: actWithoutWarning(api.Kill), changes: facts{"web/run": ""}},
 	{name: "reboot-with-pending", reboots: true, withoutFailover: true, prepare: []step{deferMemory}, request: act(api.Reboot), changes: facts{
 		"web/pending": "", "web/memory": (2 * guestMemory).String(),
 	}},
@@ -140,6 +140,17 @@ func remove(ctx context.Context, s *site) error { return s.A.Client.Remove(ctx, 
 
 func act(verb api.LifecycleOperation) step {
 	return func(ctx context.Context, s *site) error { return errorOf(s.A.Client.Act(ctx, sweptGuest, verb, 0)) }
+}
+
+// actWithoutWarning takes a warning for a failure, because a stop on a host that is cut off promises nothing.
+func actWithoutWarning(verb api.LifecycleOperation) step {
+	return func(ctx context.Context, s *site) error {
+		v, err := s.A.Client.Act(ctx, sweptGuest, verb, 0)
+		if err == nil && len(v.Warnings) > 0 {
+			return fmt.Errorf("warning: %s", v.Warnings[0])
+		}
+		return err
+	}
 }
 
 func rename(ctx context.Context, s *site) error {

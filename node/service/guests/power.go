@@ -119,7 +119,11 @@ func (p *Power) actInStep(ctx context.Context, g *guest.Guest, op *guest.Operati
 			warnings, err = p.stop(ctx, g, timeout)
 			return err
 		},
-		api.Kill: p.kill, api.Reset: p.reset,
+		api.Kill: func(ctx context.Context, g *guest.Guest, _ time.Duration) (err error) {
+			warnings, err = p.kill(ctx, g)
+			return err
+		},
+		api.Reset: p.reset,
 		api.Pause: func(ctx context.Context, g *guest.Guest, _ time.Duration) (err error) {
 			if err = keepPausedAfterMigration(g); err == nil {
 				warnings, err = p.SetPaused(ctx, g, true)
@@ -218,7 +222,7 @@ func (p *Power) awaitStarted(ctx context.Context, g *guest.Guest, wanted bool, t
 		return api.Errorf(api.Unsafe, "%s", failure).WithHint("It starts when that site answers. `vmctl vm stop %s` ends the waiting.", g.Name())
 	}
 	if !wanted {
-		if err := p.kill(context.WithoutCancel(ctx), g, 0); err != nil {
+		if _, err := p.kill(context.WithoutCancel(ctx), g); err != nil {
 			p.Log.Warn("cannot undo a failed start", "error", err)
 		}
 	}
@@ -256,11 +260,11 @@ func (p *Power) awaitLease(ctx context.Context, g *guest.Guest) error {
 // the guest if this host dies meanwhile. A guest that does not shut down in time is killed, with a
 // warning, because its unwritten data is lost.
 func (p *Power) stop(ctx context.Context, g *guest.Guest, timeout time.Duration) (warnings []string, err error) {
-	err = p.bringDown(ctx, g, "stop", func(ctx context.Context, m *state.Machine) (err error) {
+	unconfirmed, err := p.bringDown(ctx, g, "stop", func(ctx context.Context, m *state.Machine) (err error) {
 		warnings, err = p.shutDown(ctx, g, m, cmp.Or(timeout, g.Spec().StopTimeout()))
 		return err
 	})
-	return warnings, err
+	return append(warnings, unconfirmed...), err
 }
 
 func (p *Power) shutDown(ctx context.Context, g *guest.Guest, m *state.Machine, timeout time.Duration) (warnings []string, _ error) {
@@ -275,7 +279,7 @@ func (p *Power) shutDown(ctx context.Context, g *guest.Guest, m *state.Machine, 
 	return []string{text}, nil
 }
 
-func (p *Power) kill(ctx context.Context, g *guest.Guest, _ time.Duration) error {
+func (p *Power) kill(ctx context.Context, g *guest.Guest) (warnings []string, _ error) {
 	return p.bringDown(ctx, g, "kill", func(ctx context.Context, m *state.Machine) error { return m.Kill(ctx) })
 }
 
@@ -284,17 +288,23 @@ const stateKnownTimeout = time.Second
 
 // bringDown marks the guest as stopped and calls terminate on its QEMU. A guest that is starting is
 // terminated once it is up, even if the client has disconnected by then.
-func (p *Power) bringDown(ctx context.Context, g *guest.Guest, verb string, terminate func(context.Context, *state.Machine) error) error {
+func (p *Power) bringDown(ctx context.Context, g *guest.Guest, verb string, terminate func(context.Context, *state.Machine) error,
+) (warnings []string, _ error) {
 	known, cancel := context.WithTimeout(ctx, stateKnownTimeout)
 	defer cancel()
 	// Just after creation or an agent restart, it is not known yet whether QEMU runs.
 	_ = g.Await(known, func(s *state.State) bool { return s.CheckedForLeftoverQEMU() })
 	if now := g.State(); !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
-		return api.Errorf(api.Conflict, "%s %s: it is already stopped", verb, g.Name())
+		return nil, api.Errorf(api.Conflict, "%s %s: it is already stopped", verb, g.Name())
 	}
-	if err := g.Power.SetShouldRun(ctx, false); err != nil {
-		return err
+	warnings, err := g.Power.OrderStop(ctx)
+	if err != nil {
+		return nil, err
 	}
+	return warnings, endQEMU(ctx, g, verb, terminate)
+}
+
+func endQEMU(ctx context.Context, g *guest.Guest, verb string, terminate func(context.Context, *state.Machine) error) error {
 	if g.State().Starting() {
 		ctx = context.WithoutCancel(ctx)
 	}

@@ -219,7 +219,8 @@ func (r *Remover) stopForRemoval(ctx context.Context, g *guest.Guest, op *guest.
 			return err
 		}
 	}
-	return service.SpecError(r.power.kill(ctx, g, 0))
+	_, failure := r.power.kill(ctx, g)
+	return service.SpecError(failure)
 }
 
 func (r *Remover) removedNames() records.Settings[string] {
