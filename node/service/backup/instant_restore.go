@@ -125,6 +125,12 @@ func (ir *InstantRestorer) AddRecoverer(r guest.Recoverers) {
 // errNotOwner means that the guest was deleted or is now owned by another node.
 var errNotOwner = errors.New("this node no longer owns the guest")
 
+// isCreationCommitted reports whether a new guest's record may change. Until the guest has a lease record, the next agent could
+// undo only a creation whose record is unchanged.
+func isCreationCommitted(s *state.State) bool {
+	return s.LeaseDeadline() != 0 || !s.Record().Operations.Has(operation.OfKind(operation.Create))
+}
+
 // completeInstantRestore streams the guest's disks from its backup, then re-enables the guest's
 // protection.
 func (ir *InstantRestorer) completeInstantRestore(ctx context.Context, g *guest.Guest) error {
@@ -138,6 +144,9 @@ func (ir *InstantRestorer) completeInstantRestore(ctx context.Context, g *guest.
 	from := *g.State().Record().InstantRestore
 	if !from.Complete {
 		if err := ir.serveFromBackup(ctx, g, from); err != nil {
+			return err
+		}
+		if err := g.Await(ctx, isCreationCommitted); err != nil {
 			return err
 		}
 		from = *g.State().Record().InstantRestore // with the ranges that were lost meanwhile

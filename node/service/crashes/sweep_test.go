@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"hash/fnv"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -28,7 +29,19 @@ func runCrash(t *testing.T, hosts int, c crash) (points []point, isMissed bool) 
 	return points, isMissed
 }
 
+// formerFailures run in every sample.
+var formerFailures = []string{
+	"2/unprotect/dead,a:send:ha.Heartbeat@b:1",
+	"3/create/cut-all,a:committed:lease.Driver.persist:1",
+	"3/instant-restore/cut,a:commit:lease.Driver.persist:2",
+	"3/kill/isolate,a:send:ha.Heartbeat@b:1",
+}
+
 func isSampled(name string) bool {
+	if slices.Contains(formerFailures, strings.TrimPrefix(name, "TestCrashes/")) {
+		return true
+	}
+
 	hash := fnv.New32a()
 	fmt.Fprint(hash, *seed, name)
 	return int(hash.Sum32()>>8)%*oneIn == 0
@@ -54,7 +67,7 @@ func TestCrashes(t *testing.T) {
 				for _, p := range points {
 					for _, f := range faultsAt(p) {
 						name := strings.ReplaceAll(fmt.Sprint(f, ",", p), "/", "-")
-						if !isSampled(t.Name() + name) {
+						if !isSampled(t.Name() + "/" + name) {
 							continue
 						}
 
