@@ -323,7 +323,7 @@ func (n *Node) newWebConsole(catalog *backup.Catalog) *web.Server {
 func (n *Node) wireMembership(_ context.Context, p *parts) error {
 	votes := &vote.Service{
 		DB: n.db, ID: vote.ID(n.config.Name), StartCount: n.base.Self.Record().Boot, Boot: n.base.Boot, Log: n.log,
-		CountVote: n.base.Peers.Members.Gate().CountVote,
+		CountVote: n.base.Peers.CountThirdVote,
 	}
 	n.leaseAlarms = membership.NewLeaseAlarms(n.base, n.core)
 	n.adopter = membership.NewAdopter(n.base, n.core, votes, n.leaseAlarms)

@@ -47,6 +47,11 @@ func (p *Peers) IsVoterCurrent(id ha.NodeID) bool {
 // CountVote makes a transaction that stores a vote tell this state directory from its older copies.
 func (p *Peers) CountVote(tx *store.Tx) error { return p.Members.gate.CountVote(tx, "") }
 
+// CountThirdVote is like CountVote, for a vote that this node gives to two others.
+func (p *Peers) CountThirdVote(tx *store.Tx, cluster string) error {
+	return p.Members.gate.CountVote(tx, cluster)
+}
+
 // NoteDiskWrite does the same for a write to a replicated disk, within a second. It does not block.
 func (p *Peers) NoteDiskWrite() { p.Members.gate.NoteDiskWrite() }
 

@@ -85,7 +85,7 @@ func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
 		deps := newTestDeps(dir)
 		deps.DB, deps.Journal, deps.Alarms, deps.Peers, deps.Planner = db, f.recorded.Journal, f.recorded.Alarms, f.peer, f.StartPlanner
 		f.manager = NewManager(deps)
-		t.Cleanup(task.Start(t.Context(), func(ctx context.Context) { f.Run(ctx, f.manager, &hostnet.UplinkMonitor{}) }))
+		t.Cleanup(task.Start(t.Context(), func(ctx context.Context) { f.Run(ctx, f.manager, &hostnet.UplinkMonitor{}, nil) }))
 		f.hearFromPeer()
 		f.syncFromPeer(cluster.NodeInfo{Memory: 1})
 		test(t, f)

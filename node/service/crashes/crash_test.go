@@ -148,8 +148,8 @@ func (s *site) stage(op operation) (v view, err error) {
 		}
 	}
 	if s.Second != nil { // the guest may be there, and the hosts here may be off
-return v, nil
-}
+		return v, nil
+	}
 	return s.settle(nil)
 }
 

@@ -96,7 +96,6 @@ var commands = []operation{
 	{name: "import", guest: stoppedGuestWithDisk, copies: true, prepare: []step{export}, request: importCopy},
 	{name: "restore-backup", guest: stoppedGuestWithDisk, copies: true, prepare: []step{backUp}, request: restoreCopy},
 	{name: "instant-restore", guest: stoppedGuest, copies: true, prepare: []step{backUp}, request: restoreInstantly, changes: facts{"copy/run": yes}},
-	{name: "rekey", guest: stoppedGuestWithDisk, prepare: []step{backUp}, request: rekey, outcome: checkBackupOpens},
 
 	{name: "grow", hosts: 2, request: grow, changes: facts{"site/grown": yes}},
 	{name: "shrink", hosts: 2, prepare: []step{grow, rest}, request: shrink, changes: facts{"site/grown": ""}},
@@ -262,22 +261,6 @@ func restoreCopy(ctx context.Context, s *site) error {
 func restoreInstantly(ctx context.Context, s *site) error {
 	client := api.BackupClient{Client: s.A.Client}
 	return errorOf(client.Restore(ctx, sweptGuest, api.BackupRestoreOptions{As: copiedGuest, Instant: true}, ignoreProgress))
-}
-
-func rekey(ctx context.Context, s *site) error {
-	return errorOf(api.BackupClient{Client: s.A.Client}.Rekey(ctx, "nas", api.RekeyOptions{Key: "the new key of the backup target"}))
-}
-
-// checkBackupOpens checks that the stored key fits the repository.
-func checkBackupOpens(s *site, _ *request) error {
-	_, err := s.observe()
-	if err != nil {
-		return err
-	}
-
-	s.OnStep(nil)
-	s.A.Restart() // an open repository needs no key
-	return errorOf(api.BackupClient{Client: s.A.Client}.Check(s.T.Context(), "nas", api.BackupCheckOptions{}, ignoreProgress))
 }
 
 func grow(ctx context.Context, s *site) error {

@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// runProcedure runs a case of a procedure: an operation with several commit points, or with a result that facts cannot describe.
+// runProcedure runs a case of a procedure: an operation with several commit points.
 // outcome is polled from the reply on, until it returns nil. It also plays the user's part.
 func (s *site) runProcedure(c crash, before view) ([]point, error) {
 	recorder := s.record(c)

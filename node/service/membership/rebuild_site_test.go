@@ -29,7 +29,9 @@ func TestSurvivorRebuildsTheCluster(t *testing.T) {
 			_, err = s.A.Client.RemoveNode(t.Context(), lost, true)
 			s.Must(err)
 		}
-		time.Sleep(20 * time.Second)
+		_, err = s.A.Client.Promote(t.Context(), "web", true)
+		s.Must(err)
+		time.Sleep(5 * time.Second)
 		s.WantExecution(id, vmtest.Execution{Host: "a", Boot: 1})
 	})
 }
