@@ -150,6 +150,7 @@ func TestThiefReachesTheWitnessFirst(t *testing.T) {
 	c, ctx := newLab(t, 2), t.Context()
 	c.must(c.FormCluster(ctx))
 	c.waitForKeys(c.A, c.B)
+	c.expectOutput(c.B, "witness status", ": reachable") // b learns of the tiebreaker from a heartbeat
 	c.must(c.Partition(ctx, c.A, c.B))
 	c.run(c.B, "cluster revoke a")
 	c.expectTexts(c.run(c.A, "cluster revoke b"), "vmctl witness token --cluster")
