@@ -17,6 +17,7 @@ import (
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/run"
 	"vmctl/node/state"
+	"vmctl/node/task"
 	"vmctl/snapshot"
 	"vmctl/store/sparse"
 	"vmctl/vm"
@@ -33,7 +34,7 @@ import (
 type SnapshotCapturer struct {
 	guest   *state.Guest
 	host    *Service
-	pauseMu *sync.Mutex
+	pauseMu *task.Mutex
 
 	shutdown interface {
 		delayExit(ctx context.Context, m *state.Machine)

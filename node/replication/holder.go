@@ -19,7 +19,7 @@ import (
 type guestHolder struct {
 	guest   *state.Guest
 	host    *Service
-	pauseMu *sync.Mutex
+	pauseMu *task.Mutex
 
 	partner interface {
 		awaitFirstContact(ctx context.Context)

@@ -3,12 +3,12 @@ package replication
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
+	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/specs"
 )
@@ -19,7 +19,7 @@ const hotplugTimeout = 5 * time.Minute
 // hotplugger changes the hardware of the running guest between two protectors.
 type hotplugger struct {
 	guest   *state.Guest
-	pauseMu *sync.Mutex
+	pauseMu *task.Mutex
 
 	output interface {
 		renewGate(ctx context.Context)

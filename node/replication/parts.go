@@ -1,9 +1,8 @@
 package replication
 
 import (
-	"sync"
-
 	"vmctl/node/state"
+	"vmctl/node/task"
 )
 
 // Primary replicates one guest to the partner while this node owns the guest. It has no state besides its parts, and runs
@@ -43,7 +42,7 @@ type Primary struct {
 
 // NewPrimary returns the primary for a guest. Replication starts with Replicate.
 func NewPrimary(host *Service, guest *state.Guest) *Primary {
-	pauseMu := new(sync.Mutex) // serializes captures, hotplugs, holds and the start of replication
+	pauseMu := new(task.Mutex) // serializes captures, hotplugs, holds and the start of replication
 
 	pacer := MigrationThrottler{guest: guest}
 	partner := &partnerClient{guest: guest, host: host}

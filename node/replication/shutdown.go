@@ -2,11 +2,11 @@ package replication
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
 
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
+	"vmctl/node/task"
 	"vmctl/vm"
 	"vmctl/vm/specs"
 )
@@ -18,7 +18,7 @@ import (
 // shutdownDelayer keeps QEMU alive after the guest's shutdown, until nothing more is needed from it.
 type shutdownDelayer struct {
 	guest   *state.Guest
-	pauseMu *sync.Mutex
+	pauseMu *task.Mutex
 
 	tpm interface {
 		saveTPM(ctx context.Context, m *state.Machine) error

@@ -10,6 +10,7 @@ import (
 type Mutex struct {
 	once  sync.Once
 	token chan struct{} // is full while the lock is held
+	held  sync.Mutex    // is never waited for, but makes a needless Unlock fatal
 }
 
 func (m *Mutex) slot() chan struct{} {
@@ -18,7 +19,10 @@ func (m *Mutex) slot() chan struct{} {
 }
 
 // Lock waits for the lock. Waiters get it in the order of their arrival.
-func (m *Mutex) Lock() { m.slot() <- struct{}{} }
+func (m *Mutex) Lock() {
+	m.slot() <- struct{}{}
+	m.held.Lock()
+}
 
 // LockContext is like Lock, but stops waiting when ctx is done.
 func (m *Mutex) LockContext(ctx context.Context) error {
@@ -28,6 +32,7 @@ func (m *Mutex) LockContext(ctx context.Context) error {
 
 	select {
 	case m.slot() <- struct{}{}:
+		m.held.Lock()
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -38,6 +43,7 @@ func (m *Mutex) LockContext(ctx context.Context) error {
 func (m *Mutex) TryLock() bool {
 	select {
 	case m.slot() <- struct{}{}:
+		m.held.Lock()
 		return true
 	default:
 		return false
@@ -45,7 +51,10 @@ func (m *Mutex) TryLock() bool {
 }
 
 // Unlock releases the lock, which must be held.
-func (m *Mutex) Unlock() { <-m.slot() }
+func (m *Mutex) Unlock() {
+	m.held.Unlock()
+	<-m.slot()
+}
 
 // IsLocked looks without making another goroutine's TryLock fail.
 func (m *Mutex) IsLocked() bool { return len(m.slot()) > 0 }
