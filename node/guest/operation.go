@@ -11,6 +11,7 @@ import (
 	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/state"
+	"vmctl/vm/guard"
 )
 
 // Operation is an operation that this agent has admitted for a guest. Guest.Do passes it to its command.
@@ -198,9 +199,17 @@ func (o *Operation) checkSurvivesFailover() error {
 		return now.IsRunning() && o.concernsPartner() && !now.IsReplicaOutdatedConfirmed()
 	}
 
-	now := g.State() // soon either the replica is outdated or the lease expires
-	for until := time.Now().Add(settleTimeout); now.HasLease() && mayFailOver(now) && time.Now().Before(until); now = g.State() {
+	// Soon either the replica is outdated or the lease expires. A long lease that nobody renews is waited out.
+	now := g.State()
+	began := time.Now()
+	firstDeadline := now.LeaseDeadline()
+	for now.HasLease() && mayFailOver(now) {
+		isRunningOut := now.LeaseDeadline() == firstDeadline && firstDeadline != guard.NoLeaseDeadline
+		if !isRunningOut && time.Since(began) >= settleTimeout {
+			break
+		}
 		time.Sleep(recoveryInterval)
+		now = g.State()
 	}
 
 	if !now.IsOwner() || (!now.HasLease() && mayFailOver(now)) {

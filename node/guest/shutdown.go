@@ -127,7 +127,7 @@ func (pw *Power) OrderStop(ctx context.Context) (warnings []string, _ error) {
 
 	now := g.State()
 	g.Log.Warn("neither the partner nor the third vote has confirmed that the guest must stay stopped", "partner", now.Partner())
-	if !g.HasConfiguredProtection() || now.IsReplicaOutdatedConfirmed() {
+	if now.IsReplicaOutdatedConfirmed() {
 		return nil, nil
 	}
 	return []string{fmt.Sprintf("%s that %s must stay stopped, so a failover may start it again; see `vmctl status` on node %s",

@@ -11,12 +11,35 @@ import (
 )
 
 func TestCutOffOwnerDoesNotConfirmTheEndOfProtection(t *testing.T) {
+	for _, leaseSeconds := range []float64{20, 2} {
+		agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+			_, err := s.A.Client.SetLease(t.Context(), leaseSeconds)
+			s.Must(err)
+			s.A.MustRun(agenttest.Spec("web", specs.ProtectRestart))
+			time.Sleep(2 * time.Second)
+
+			s.Inject(agenttest.Isolation, "a")
+			s.A.WantRefusal(s.A.Set("web", "protection: {level: none}", false), api.Unreachable, "may be undone")
+
+			v, err := s.A.Client.Act(t.Context(), "web", api.Kill, 0)
+			if err != nil || len(v.Warnings) == 0 {
+				t.Errorf("no warning that the partner, which knows the former level, may start the guest: %v", err)
+			}
+		})
+	}
+}
+
+func TestProtectionEndsWithoutThePartner(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 		s.A.MustRun(agenttest.Spec("web", specs.ProtectRestart))
 		time.Sleep(2 * time.Second)
 
-		s.Inject(agenttest.Isolation, "a")
-		s.A.WantRefusal(s.A.Set("web", "protection: {level: none}", false), api.Unreachable, "may be undone")
+		s.Inject(agenttest.PowerCut, "b")
+		s.Must(s.A.Set("web", "protection: {level: none}", false))
+		v, err := s.A.Client.Act(t.Context(), "web", api.Kill, 0)
+		if err != nil || len(v.Warnings) > 0 {
+			t.Errorf("the witness knows of the change, but the kill says %q, %v", v.Warnings, err)
+		}
 	})
 }
 
