@@ -40,7 +40,7 @@ func (c Config) explainWait(ctx context.Context, obstacle func() string) {
 			return
 		}
 	}
-	socket, err := (&Node{config: c}).listenAPI()
+	socket, err := c.listenAPI()
 	if err != nil {
 		c.Log.Warn("commands will not learn why the agent waits", "error", err)
 		return

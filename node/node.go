@@ -130,7 +130,7 @@ func Run(ctx context.Context, config Config, onReady func(*Node)) (err error) {
 // serve runs all components until ctx is done, then stops them in reverse order. If the host is
 // shutting down, serve drains the node first.
 func (n *Node) serve(ctx context.Context, ready func(*Node)) (err error) {
-	socket, err := n.listenAPI()
+	socket, err := n.config.listenAPI()
 	if err != nil {
 		return err
 	}
@@ -243,11 +243,12 @@ func (n *Node) Name() string { return n.config.Name }
 
 // listenAPI listens on the API's Unix socket. The database lock guarantees that no other agent uses
 // this state directory, but another agent may still use the same socket path.
-func (n *Node) listenAPI() (net.Listener, error) {
-	path := n.config.APISocketPath()
+func (c Config) listenAPI() (net.Listener, error) {
+	path := c.APISocketPath()
+	sockets := c.environment().UnixSockets()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	if conn, err := n.env.UnixSockets().Dial(ctx, path); err == nil {
+	if conn, err := sockets.Dial(ctx, path); err == nil {
 		conn.Close()
 		return nil, api.Errorf(api.Conflict, "start the agent: another agent already runs at %s", path).
 			WithHint("Give this agent its own --runtime-dir.")
@@ -255,7 +256,7 @@ func (n *Node) listenAPI() (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("remove the old socket: %w", err)
 	}
-	listener, err := n.env.UnixSockets().Listen(path)
+	listener, err := sockets.Listen(path)
 	if err != nil {
 		return nil, fmt.Errorf("open the agent's socket: %w", err)
 	}
