@@ -68,6 +68,7 @@ func vmRemove(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	printWarnings(c, removal.Warnings...)
 	return printResult(c, removal, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "%s removed\n", args[0])
 		for _, f := range removal.Deleted {

@@ -49,8 +49,9 @@ const (
 
 // Removal lists the files that removing a guest deleted and the files that it left in place.
 type Removal struct {
-	Deleted []RemovalFile `json:"deleted,omitempty"`
-	Left    []RemovalFile `json:"left,omitempty"`
+	Deleted  []RemovalFile `json:"deleted,omitempty"`
+	Left     []RemovalFile `json:"left,omitempty"`
+	Warnings []string      `json:"warnings,omitempty"`
 }
 
 // RemovalFile is a file or directory of a removed guest.

@@ -1,6 +1,7 @@
 package crashes
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -135,21 +136,28 @@ func writeBootData(ctx context.Context, s *site) error {
 	return errorOf(image.Write(bootData))
 }
 
-func remove(ctx context.Context, s *site) error { return s.A.Client.Remove(ctx, sweptGuest, true) }
+func remove(ctx context.Context, s *site) error {
+	removal, err := s.A.Client.RemoveVM(ctx, sweptGuest, true)
+	return cmp.Or(err, asFailure(removal.Warnings))
+}
 
 func act(verb api.LifecycleOperation) step {
 	return func(ctx context.Context, s *site) error { return errorOf(s.A.Client.Act(ctx, sweptGuest, verb, 0)) }
 }
 
-// actWithoutWarning takes a warning for a failure, because a stop on a host that is cut off promises nothing.
 func actWithoutWarning(verb api.LifecycleOperation) step {
 	return func(ctx context.Context, s *site) error {
 		v, err := s.A.Client.Act(ctx, sweptGuest, verb, 0)
-		if err == nil && len(v.Warnings) > 0 {
-			return fmt.Errorf("warning: %s", v.Warnings[0])
-		}
-		return err
+		return cmp.Or(err, asFailure(v.Warnings))
 	}
+}
+
+// asFailure is for the warning that a failover may undo a command, which then promises nothing.
+func asFailure(warnings []string) error {
+	if len(warnings) == 0 {
+		return nil
+	}
+	return fmt.Errorf("warning: %s", warnings[0])
 }
 
 func rename(ctx context.Context, s *site) error {

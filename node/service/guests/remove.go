@@ -99,7 +99,8 @@ func (r *Remover) removeInStep(ctx context.Context, g *guest.Guest, op *guest.Op
 	if err := g.RemovedDisks.KeepRemovedDisks(ctx); err != nil {
 		return report, service.Prefixed("remove "+g.Name(), err)
 	}
-	if err := r.stopForRemoval(ctx, g, op, killIfRunning); err != nil {
+	warnings, err := r.stopForRemoval(ctx, g, op, killIfRunning)
+	if err != nil {
 		return report, err
 	}
 	g.Operations.Cancel(operation.AddDisk)
@@ -147,7 +148,7 @@ func (r *Remover) removeInStep(ctx context.Context, g *guest.Guest, op *guest.Op
 		text = g.Name() + " removed, but not all of its disks"
 	}
 	r.Journal.Record(events.Info, "guest-removed", g.Name(), text)
-	return api.GuestRemovalResult{Deleted: slices.Concat(report.Deleted, deleted), Left: slices.Concat(report.Left, left)}, nil
+	return api.GuestRemovalResult{Deleted: slices.Concat(report.Deleted, deleted), Left: slices.Concat(report.Left, left), Warnings: warnings}, nil
 }
 
 // forceWarning completes a hint that suggests --force.
@@ -197,30 +198,30 @@ func (r *Remover) remoteFiles(g *guest.Guest) (deleted, left []api.RemovedGuestF
 // stopForRemoval ensures that a guest is not running and will not be started. If the guest is
 // running, stopForRemoval kills it if force is set, and fails otherwise. A QEMU that this agent has
 // not adopted yet, such as a frozen one, exits when its files are removed.
-func (r *Remover) stopForRemoval(ctx context.Context, g *guest.Guest, op *guest.Operation, force bool) error {
+func (r *Remover) stopForRemoval(ctx context.Context, g *guest.Guest, op *guest.Operation, force bool) (warnings []string, _ error) {
 	if !force {
 		if err := g.RefuseIf(ctx, "remove", guest.InUse(operation.Power)); err != nil {
-			return err
+			return nil, err
 		}
 		m, err := g.WaitForStart(ctx)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if m != nil {
-			return api.Errorf(api.Conflict, "remove %s: it is running", g.Name()).
+			return nil, api.Errorf(api.Conflict, "remove %s: it is running", g.Name()).
 				WithHint("First stop it with `vmctl vm stop %s`, or give --force.%s", g.Name(), forceWarning(g))
 		}
 	}
 	if now := g.State(); !now.CheckedForLeftoverQEMU() || !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
-		return nil
+		return nil, nil
 	}
 	if force { // without this, a crash would leave a guest that is killed, but not removed
 		if err := op.Store(); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	_, failure := r.power.kill(ctx, g)
-	return service.SpecError(failure)
+	warnings, err := r.power.kill(ctx, g)
+	return warnings, service.SpecError(err)
 }
 
 func (r *Remover) removedNames() records.Settings[string] {
