@@ -81,7 +81,7 @@ func (rm *Removal) FinishRemovalWithoutLease() error {
 // Remove deletes the guest permanently, on all nodes. The guest must not be running.
 func (rm *Removal) Remove() error {
 	g := rm.guest
-	if err := g.UpdateRecord(func(r *records.Guest) { r.Removed, r.Run = true, false }); err != nil {
+	if err := g.OverruleRecord(func(r *records.Guest) { r.Removed, r.Run = true, false }); err != nil {
 		return fmt.Errorf("remove %s: %w", g.Name(), err)
 	}
 	g.MarkRemoved()

@@ -173,24 +173,42 @@ func (g *Guest) MergeRecord(record records.Guest) {
 // UpdateRecord durably changes the guest record and notifies the other nodes. If the database has a newer
 // record than the one in memory, change is applied to the newer one. That happens when a record
 // from another node has been stored but not yet passed to MergeRecord.
+//
+// It fails with ErrNotOwned once another node has taken the guest over, because the write would overrule that node.
 func (g *Guest) UpdateRecord(change func(*records.Guest)) error {
-	return g.updateRecord(g.host.DB.Update, false, change)
+	return g.updateRecord(g.host.DB.Update, hasNoOtherOwner, change)
 }
 
 // UpdateRecordInBatch is like UpdateRecord, but shares a disk flush with other guests. It may call change twice.
 func (g *Guest) UpdateRecordInBatch(change func(*records.Guest)) error {
-	return g.updateRecord(g.host.DB.Batch, false, change)
+	return g.updateRecord(g.host.DB.Batch, hasNoOtherOwner, change)
 }
 
 // ErrNotOwned means that the guest belongs to another node, or has been removed.
 var ErrNotOwned = errors.New("this node does not own the guest")
 
-// UpdateOwnedRecord is like UpdateRecord, but fails with ErrNotOwned instead of writing in the epoch of another owner.
+// UpdateOwnedRecord is like UpdateRecord, but also fails for a guest that is removed, or has no known owner.
 func (g *Guest) UpdateOwnedRecord(change func(*records.Guest)) error {
-	return g.updateRecord(g.host.DB.Update, true, change)
+	return g.updateRecord(g.host.DB.Update, isOwnedHere, change)
 }
 
-func (g *Guest) updateRecord(transact func(func(*store.Tx) error) error, mustOwn bool, change func(*records.Guest)) error {
+// OverruleRecord is like UpdateRecord, whoever owns the guest. It is for a removal or a registration that a user has ordered.
+func (g *Guest) OverruleRecord(change func(*records.Guest)) error {
+	return g.updateRecord(g.host.DB.Update, func(*State, records.Guest) bool { return true }, change)
+}
+
+// A writeRule reports whether this node may change the newest record that it has.
+type writeRule func(s *State, newest records.Guest) bool
+
+func hasNoOtherOwner(s *State, newest records.Guest) bool {
+	return s.owner == "" || (s.IsOwner() && newest.Epoch <= s.epoch)
+}
+
+func isOwnedHere(s *State, newest records.Guest) bool {
+	return s.IsOwner() && newest.Epoch <= s.epoch && !s.removed && !newest.Removed
+}
+
+func (g *Guest) updateRecord(transact func(func(*store.Tx) error) error, mayWrite writeRule, change func(*records.Guest)) error {
 	g.storeMu.Lock()
 	defer g.storeMu.Unlock()
 	s := g.State()
@@ -205,7 +223,7 @@ func (g *Guest) updateRecord(transact func(func(*store.Tx) error) error, mustOwn
 		if stored.Value.NewerThan(record) {
 			record = stored.Value
 		}
-		if mustOwn && (!s.IsOwner() || s.removed || record.Removed || record.Epoch > s.epoch) {
+		if !mayWrite(&s, record) {
 			return ErrNotOwned
 		}
 		if record.Placement = s.placement(record.Placement); !usesSeats {

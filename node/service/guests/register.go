@@ -340,7 +340,7 @@ func (r *Registrar) storeOwnership(ctx context.Context, f orphanDir, g *guest.Gu
 		if err != nil {
 			return err
 		}
-	} else if err := g.UpdateRecord(func(r *records.Guest) { r.Run = false }); err != nil {
+	} else if err := g.OverruleRecord(func(r *records.Guest) { r.Run = false }); err != nil {
 		return err
 	}
 	err = r.topology.AddToLeaseCore(ctx, g, epoch)
