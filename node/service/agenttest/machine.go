@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"testing/synctest"
 	"time"
 
 	"vmctl/vm/boottime"
@@ -168,6 +169,9 @@ func (m *machine) buryProcess() error {
 		return nil
 	}
 	<-p.done
+	if m.site.afterlife > 0 { // only in a bubble
+		synctest.Wait() // for the handlers of its requests
+	}
 	p.isBuried = true
 
 	var errs []error
