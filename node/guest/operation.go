@@ -155,7 +155,7 @@ func (o *Operation) finish(result *error) {
 		o.end()
 	case operation.DropAndConfirm:
 		isKnown := o.end()
-		if !isKnown && *result == nil && o.wasStored.Load() {
+		if (!isKnown || isOvertaken(o.all.guest.State())) && *result == nil && o.wasStored.Load() {
 			*result = o.checkSurvivesFailover()
 		}
 	case operation.Keep:
@@ -192,6 +192,9 @@ func (o *Operation) end() (isKnown bool) {
 	return err == nil
 }
 
+// isOvertaken reports whether another node has the guest. Its record can arrive before its heartbeat, even as the answer to a sync.
+func isOvertaken(now state.State) bool { return !now.IsOwner() || now.Record().Epoch > now.Epoch() }
+
 // checkSurvivesFailover fails if a failover has undone a change that the partner does not know, or is about to.
 func (o *Operation) checkSurvivesFailover() error {
 	g := o.all.guest
@@ -212,7 +215,7 @@ func (o *Operation) checkSurvivesFailover() error {
 		now = g.State()
 	}
 
-	if !now.IsOwner() || (!now.HasLease() && mayFailOver(now)) {
+	if isOvertaken(now) || (!now.HasLease() && mayFailOver(now)) {
 		return model.Errorf(model.Unreachable, "the %s of %s may be undone by a failover: %s that this node may run the guest",
 			o.record().Noun(), g.Name(), nobodyConfirms(g)).WithHint("`vmctl vm show %s` on its owner shows whether it has taken effect.", g.Name())
 	}

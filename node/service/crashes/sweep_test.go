@@ -33,6 +33,7 @@ func runCrash(t *testing.T, hosts int, c crash) (points []point, isMissed bool) 
 var formerFailures = []string{
 	"2/reboot-with-pending/isolate,a:send:cluster.SyncMessage@b:1",
 	"2/unprotect/dead,a:send:ha.Heartbeat@b:1",
+	"2/unprotect/isolate,a:send:cluster.SyncMessage@b:1",
 	"3/create/cut-all,a:committed:lease.Driver.persist:1",
 	"3/instant-restore/cut,a:commit:lease.Driver.persist:2",
 	"3/kill/isolate,a:send:ha.Heartbeat@b:1",
