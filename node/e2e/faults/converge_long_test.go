@@ -3,8 +3,11 @@
 package faults
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"testing"
 
 	"vmctl/packaging/lab"
@@ -41,7 +44,19 @@ func TestAgentKilledWhileUnprotecting(t *testing.T) {
 	regress(t, formWithRestartSafeLease, []fault{{"the mirrors stay", "resize disk", func(s *site) string {
 		g := newModelGuest(s, "unprotected")
 		s.must(s.A.UnplugNetwork(s.t.Context()))
-		g.protect("none")
+
+		// The command stores the level, and then waits for a confirmation until the lease expires.
+		var command sync.WaitGroup
+		defer command.Wait()
+		command.Go(func() { _, _ = s.A.RunVmctl(s.t.Context(), "vm", "set", g.name, "--protection", "none") })
+		s.must(lab.Eventually(s.t.Context(), settleTimeout, func() error {
+			if !bytes.Contains(lab.ReadFileFrom(s.A.AgentLogPath(), 0), []byte("event=guest-changed")) {
+				return errors.New("the level has not been stored")
+			}
+			return nil
+		}))
+		g.level = "none"
+
 		s.restartAgent(s.A, func() { s.must(s.A.PlugNetwork(s.t.Context())) })
 		if problem := s.eventually(settleTimeout, s.checkRunning(s.A, g.name)); problem != "" {
 			return problem
