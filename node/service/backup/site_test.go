@@ -55,3 +55,47 @@ func TestGuestThatDoesNotBootFailsItsRestoreTest(t *testing.T) {
 		}
 	})
 }
+
+func TestPartnerTakesTheBackupWhileItCan(t *testing.T) {
+	withTarget(t, func(t *testing.T, s *agenttest.Site) {
+		s.Must(s.A.Set("web", "protection: {level: resume}", false))
+		time.Sleep(3 * time.Second)
+		wantBackupBy := func(node string) {
+			work, err := backupsOf(s.A).Run(t.Context(), "web", api.BackupOptions{Place: "nas"}, agenttest.IgnoreProgress)
+			s.Must(err)
+			if work.Backup.Node != node || !work.Backup.Memory {
+				t.Errorf("want a backup with memory by %s, got %+v", node, work.Backup)
+			}
+		}
+
+		wantBackupBy("b")
+		s.Inject(agenttest.PowerCut, "b")
+		time.Sleep(10 * time.Second)
+		wantBackupBy("a")
+	})
+}
+
+func TestNewKeyReachesAHostThatWasOff(t *testing.T) {
+	withTarget(t, func(t *testing.T, s *agenttest.Site) {
+		ctx := t.Context()
+		_, err := backupsOf(s.A).Run(ctx, "web", api.BackupOptions{Place: "nas"}, agenttest.IgnoreProgress)
+		s.Must(err)
+		s.Inject(agenttest.PowerCut, "b")
+		time.Sleep(10 * time.Second)
+
+		options := api.RekeyOptions{Key: "the new key of the backup target"}
+		_, err = backupsOf(s.A).Rekey(ctx, "nas", options)
+		s.A.WantRefusal(err, api.Conflict, "--force")
+		options.Force = true
+		_, err = backupsOf(s.A).Rekey(ctx, "nas", options)
+		s.Must(err)
+
+		s.Start("b")
+		time.Sleep(10 * time.Second)
+		s.Inject(agenttest.PowerCut, "a")
+		list, err := backupsOf(s.B).List(ctx, "web")
+		if err != nil || len(list.Backups) != 1 {
+			t.Errorf("b cannot read the target: %+v, %v", list, err)
+		}
+	})
+}

@@ -136,3 +136,16 @@ func TestGuestStopsAskingAfterItsReplicationEnds(t *testing.T) {
 		s.WantExecution(s.id, vmtest.Execution{Host: "a", Boot: 2})
 	})
 }
+
+func TestSecondSiteFetchesAndReturnsTheGuest(t *testing.T) {
+	withSites(t, func(t *testing.T, s sites) {
+		_, err := s.Second.DR().Move(t.Context(), "till", api.DRMoveOptions{Here: true}, agenttest.IgnoreProgress)
+		s.Must(err)
+		s.WantExecution(s.id, vmtest.Execution{Host: hq, Boot: 2})
+		time.Sleep(10 * time.Second)
+
+		_, err = s.Second.DR().Move(t.Context(), "till", api.DRMoveOptions{}, agenttest.IgnoreProgress)
+		s.Must(err)
+		s.WantExecution(s.id, vmtest.Execution{Host: "a", Boot: 3})
+	})
+}
