@@ -33,7 +33,7 @@ func TestResumesThatRewriteThePast(t *testing.T) {
 func newWithGenerationID(t *testing.T) (_ *testSecondary, id string) {
 	t.Helper()
 	s := newWithReplica(t)
-	if err := s.guest.UpdateRecord(func(r *records.Guest) { r.Spec.GenerationID = new(true) }); err != nil {
+	if err := s.guest.OverruleRecord(func(r *records.Guest) { r.Spec.GenerationID = new(true) }); err != nil {
 		t.Fatal(err)
 	}
 	return s, s.guest.State().Record().GenerationID()
@@ -42,6 +42,7 @@ func newWithGenerationID(t *testing.T) (_ *testSecondary, id string) {
 func TestForcedPromotionRenewsTheGenerationID(t *testing.T) {
 	s, before := newWithGenerationID(t)
 	failover := ha.TakeOver{Guest: ha.GuestID(s.guest.ID), Epoch: 5}
+	s.guest.SetOwner(ha.NodeID(s.guest.NodeName()), failover.Epoch)
 	s.guest.TakeOver(failover)
 	if _, err := s.Promote(t.Context(), failover, StayStopped); err != nil {
 		t.Fatal(err)
@@ -65,6 +66,7 @@ func TestStandbyWaitsWithTheRightGenerationID(t *testing.T) {
 
 	s.Standby.qemu = &standbyQEMU{generation: fresh}
 	defer s.Standby.markPromoted()
+	s.guest.SetOwner(ha.NodeID(s.guest.NodeName()), 5)
 	err := s.renewGenerationIDIf(true)
 	if got := s.guest.State().Record().GenerationID(); err != nil || got != fresh.id {
 		t.Errorf("a failover cannot use the standby: %s, %v", got, err)
