@@ -167,7 +167,7 @@ func (n *Node) wireEvents(context.Context, *parts) error {
 
 // wireCluster builds the view of the other nodes, and the lease core.
 func (n *Node) wireCluster(_ context.Context, p *parts) (err error) {
-	members := cluster.NewMembers(n.db, n.env.Network(), n.config.Name, n.config.paths...)
+	members := cluster.NewMembers(n.db, n.env.Network(), p.presence, n.config.paths...)
 	if err := members.Load(); err != nil {
 		return err
 	}
@@ -180,7 +180,7 @@ func (n *Node) wireCluster(_ context.Context, p *parts) (err error) {
 	}
 	n.core = lease.NewDriver(n.db, n.base.Boot, n.log, p.presence.LastSeen)
 	syncer := cluster.NewRecordSyncer(n.db, n.base.Self, members, monitor, n.core, localSide{n}, n.log)
-	n.base.Peers = cluster.NewPeers(syncer, p.presence, n.core, func(uuid string) string { return n.base.Guests.SeatPartner(uuid) })
+	n.base.Peers = cluster.NewPeers(syncer, n.core, func(uuid string) string { return n.base.Guests.SeatPartner(uuid) })
 	n.handlers[cluster.ConnPurposeRecordSync], n.handlers[cluster.ConnPurposePresence] = syncer.ServeSync, n.base.Peers.ServePresence
 	n.run(syncer.Run, n.base.Peers.RunPresence)
 	return nil

@@ -35,7 +35,7 @@ func startHost(t *testing.T, name string, sponsor *Members) *Members {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	succeed(t, err)
-	m := NewMembers(openDB(t), transport.TCP{}, name, transport.Path{Addr: listener.Addr().String()})
+	m := NewMembers(openDB(t), transport.TCP{}, NewPresence(name), transport.Path{Addr: listener.Addr().String()})
 	serveKeys(t, listener, transport.Server{Self: name, Authorizer: m.authorizer(), Gate: m.gate, Handlers: map[string]transport.ConnHandler{
 		ConnPurposeRecordSync: func(context.Context, *wire.Conn, wire.Hello) {},
 		transport.PurposeJoin: func(_ context.Context, conn *wire.Conn, _ wire.Hello) {

@@ -44,6 +44,7 @@ type Members struct {
 	// paths are all advertised addresses.
 	paths        []transport.Path
 	observed     pathTable
+	presence     *Presence
 	gate         *lineage.Gate
 	refusals     sync.Map    // the last refusal by node
 	witnessAddrs sync.Map    // witnessAddr by ID
@@ -59,18 +60,22 @@ type Members struct {
 	expelledFrom string                 // the ID of the cluster whose member has refused this node with codeExpelled
 }
 
-// NewMembers returns the cluster membership of this node, given its name and the paths that it
+// NewMembers returns the cluster membership of this node, given its Presence, which has its name, and the paths that it
 // advertises. Call Load to read the stored state.
-func NewMembers(db *store.DB, network transport.Network, selfName string, advertised ...transport.Path) *Members {
+func NewMembers(db *store.DB, network transport.Network, presence *Presence, advertised ...transport.Path) *Members {
 	m := &Members{
-		db: db, network: network, self: selfName, paths: advertised, gate: lineage.New(db),
+		db: db, network: network, self: presence.self, paths: advertised, presence: presence,
 		dialFailed: map[string]bool{}, changed: make(chan struct{}),
 	}
+	m.gate = lineage.New(db, lineage.Options{IsPresent: presence.IsPresent, OnRefusal: m.noteRefusal})
 	if len(advertised) > 0 {
 		m.addr = advertised[0].Addr
 	}
 	return m
 }
+
+// Presence returns when this node has last heard from the others.
+func (m *Members) Presence() *Presence { return m.presence }
 
 // Network returns what carries this node's connections.
 func (m *Members) Network() transport.Network { return m.network }

@@ -17,7 +17,7 @@ import (
 // TestWildcardPeerChangesAddress checks that a peer that listens on a wildcard address is followed
 // to its new IP address, but only after it has stopped answering at the old one.
 func TestWildcardPeerChangesAddress(t *testing.T) {
-	m := NewMembers(openDB(t), transport.TCP{}, "a", transport.Path{Addr: "127.0.0.1:7440"})
+	m := NewMembers(openDB(t), transport.TCP{}, NewPresence("a"), transport.Path{Addr: "127.0.0.1:7440"})
 	if err := m.CreateCluster("shop"); err != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +59,7 @@ func TestDialRefusesUnknownNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close() // the listener never answers, so a dial that is wrongly attempted fails as unreachable
-	m := NewMembers(openDB(t), transport.TCP{}, "a", transport.Path{Addr: "127.0.0.1:7440"})
+	m := NewMembers(openDB(t), transport.TCP{}, NewPresence("a"), transport.Path{Addr: "127.0.0.1:7440"})
 	peers := newPeers(t, m, nil)
 	check := func(when, peer string) {
 		t.Helper()
@@ -105,7 +105,7 @@ func TestReusedNameBarsADowngrade(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		m := NewMembers(db, transport.TCP{}, "a", transport.Path{Addr: "127.0.0.1:7440"})
+		m := NewMembers(db, transport.TCP{}, NewPresence("a"), transport.Path{Addr: "127.0.0.1:7440"})
 		if err = m.Load(); version == 0 {
 			err = errors.Join(err, m.CreateCluster("shop"))
 		}

@@ -32,8 +32,8 @@ type Peers struct {
 }
 
 // NewPeers combines the parts. seatPartner returns the partner in a known guest's seat (package ha/seat), or "".
-func NewPeers(syncer *RecordSyncer, presence *Presence, core *lease.Driver, seatPartner func(uuid string) string) *Peers {
-	return &Peers{Members: syncer.members, Syncer: syncer, Monitor: syncer.monitor, Presence: presence, core: core, seatPartner: seatPartner}
+func NewPeers(syncer *RecordSyncer, core *lease.Driver, seatPartner func(uuid string) string) *Peers {
+	return &Peers{Members: syncer.members, Syncer: syncer, Monitor: syncer.monitor, Presence: syncer.members.presence, core: core, seatPartner: seatPartner}
 }
 
 // Names returns the names of all other nodes.

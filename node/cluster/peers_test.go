@@ -11,12 +11,12 @@ import (
 
 // newPeers returns the view that a node has with the given membership. seats holds the partner of each guest.
 func newPeers(t *testing.T, members *Members, seats map[string]string) *Peers {
-	syncer, presence := newSyncer(t, members, mergedGuests{}), NewPresence(members.self)
-	return NewPeers(syncer, presence, lease.NewDriver(members.db, boottime.Boot{}, syncer.log, presence.LastSeen), func(uuid string) string { return seats[uuid] })
+	syncer := newSyncer(t, members, mergedGuests{})
+	return NewPeers(syncer, lease.NewDriver(members.db, boottime.Boot{}, syncer.log, members.presence.LastSeen), func(uuid string) string { return seats[uuid] })
 }
 
 func TestPartnerOf(t *testing.T) {
-	members := NewMembers(openDB(t), transport.TCP{}, "a")
+	members := NewMembers(openDB(t), transport.TCP{}, NewPresence("a"))
 	peers := newPeers(t, members, map[string]string{"web": "c"})
 	want := func(when, web, unknown string) {
 		t.Helper()

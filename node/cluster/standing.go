@@ -20,8 +20,6 @@ import (
 // StartGate begins this agent's run, given the path of its database. It must precede every connection.
 func (p *Peers) StartGate(databasePath string) error {
 	m := p.Members
-	m.gate.IsPresent = p.Presence.IsPresent
-	m.gate.OnRefusal = m.noteRefusal
 	err := m.gate.Start(lineage.PlaceOf(databasePath), m.HasPeers())
 	record, _ := m.MembershipAndTLSIdentity()
 	m.requireInstallations(record)
@@ -64,10 +62,6 @@ type Refusal struct {
 
 func (m *Members) noteRefusal(name string, why lineage.Standing) {
 	m.refusals.Store(name, Refusal{name, why, time.Now()})
-}
-
-func (m *Members) isPresent(node string) bool {
-	return m.gate.IsPresent != nil && m.gate.IsPresent(node)
 }
 
 // RecentRefusals returns the last refusal of each name within the given time.
@@ -230,7 +224,7 @@ func (a memberAuthorizer) Authorize(hello wire.Hello, chain []*x509.Certificate)
 	}
 	err := a.NodeAuthorizer.Authorize(hello, chain)
 	// A handshake with the former key of a node that is up has merely been overtaken by its rotation.
-	if former, ok := errors.AsType[*transport.FormerKeyError](err); ok && !(former.IsSameHost && a.members.isPresent(hello.Node)) {
+	if former, ok := errors.AsType[*transport.FormerKeyError](err); ok && !(former.IsSameHost && a.members.presence.IsPresent(hello.Node)) {
 		a.members.noteRefusal(hello.Node, lineage.Standing(former.Code()))
 	}
 	return err

@@ -22,7 +22,7 @@ func TestStoredPinsOfTheRelease(t *testing.T) {
 		releasetest.WholeTable(t, db, "cluster", MembershipTable)
 		releasetest.WholeTable(t, db, "node", nodeTable)
 
-		members := NewMembers(db, transport.TCP{}, host)
+		members := NewMembers(db, transport.TCP{}, NewPresence(host))
 		err := members.Load()
 		if err != nil {
 			t.Fatal(err)

@@ -78,13 +78,13 @@ func openDB(t *testing.T) *store.DB {
 func newSyncer(t *testing.T, members *Members, local Local) *RecordSyncer {
 	db, log := members.db, slog.New(slog.DiscardHandler)
 	fixture := eventstest.NewFixture(t, db)
-	monitor, core := NewPeerMonitor(db, fixture.Journal, fixture.Alarms, log), lease.NewDriver(db, boottime.Boot{}, log, NewPresence(members.self).LastSeen)
+	monitor, core := NewPeerMonitor(db, fixture.Journal, fixture.Alarms, log), lease.NewDriver(db, boottime.Boot{}, log, members.presence.LastSeen)
 	return NewRecordSyncer(db, &LocalNode{db: db}, members, monitor, core, local, log)
 }
 
 // newSyncNode returns a member of a pair.
 func newSyncNode(t *testing.T, name string) syncNode {
-	members, merged := NewMembers(openDB(t), transport.TCP{}, name), mergedGuests{}
+	members, merged := NewMembers(openDB(t), transport.TCP{}, NewPresence(name)), mergedGuests{}
 	members.identity = &transport.TLSIdentity{}
 	return syncNode{newSyncer(t, members, merged), merged, t}
 }

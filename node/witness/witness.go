@@ -177,8 +177,7 @@ func newWitness(config Config, db *store.DB) (*witnessServer, error) {
 
 // startGate refuses a copy of a running witness. The nodes judge a directory that has merely moved, when they connect.
 func (w *witnessServer) startGate() error {
-	w.gate = lineage.New(w.db)
-	w.gate.IsWitness = true
+	w.gate = lineage.New(w.db, lineage.Options{IsWitness: true})
 	if err := w.gate.Start(lineage.PlaceOf(filepath.Join(w.config.StateDir, databaseName)), true); err != nil {
 		return err
 	}

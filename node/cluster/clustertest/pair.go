@@ -12,7 +12,7 @@ import (
 // Pair returns the membership of node a, whose peer is b. Node b has no address.
 func Pair(t *testing.T, db *store.DB) *cluster.Members {
 	t.Helper()
-	members := cluster.NewMembers(db, transport.TCP{}, "a", transport.Path{Addr: "a:7440"})
+	members := cluster.NewMembers(db, transport.TCP{}, cluster.NewPresence("a"), transport.Path{Addr: "a:7440"})
 	err := members.CreateCluster("pair")
 	record, _ := members.MembershipAndTLSIdentity()
 	record.Members = []cluster.Member{{Name: "a"}, {Name: "b"}}

@@ -142,9 +142,13 @@ type Protector struct {
 
 // NewProtector opens the guest's memory and starts serving the disk mirrors. Call StartDiskMirrors to
 // connect QEMU to them.
-func NewProtector(config ProtectorConfig) (_ *Protector, err error) {
+func NewProtector(config ProtectorConfig) (*Protector, error) { return newProtector(config, nil) }
+
+// newProtector serves no mirrors if diskOwner is set, and uses those of diskOwner instead.
+func newProtector(config ProtectorConfig, diskOwner *Protector) (_ *Protector, err error) {
 	p := &Protector{
 		config:        config,
+		diskOwner:     diskOwner,
 		log:           config.Log.With("guest", config.UUID),
 		replicatorErr: make(chan error, 1),
 		mirrorErr:     make(chan error, 1),
@@ -167,6 +171,11 @@ func NewProtector(config ProtectorConfig) (_ *Protector, err error) {
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	p.stop = stop
+	if diskOwner != nil {
+		p.replicator = diskOwner.replicator
+		p.activity = diskOwner.activity
+		return p, nil
+	}
 	if len(config.Disks) == 0 {
 		return p, nil
 	}

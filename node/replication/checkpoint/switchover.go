@@ -213,13 +213,10 @@ func (p *Protector) switchOverPostCopy(ctx context.Context, load func(context.Co
 // beside p's mirrors and link, so the replica stays in sync when checkpoints begin and end. config is p's configuration
 // with the guest's memory added. The second Protector must be closed before p's mirrors are stopped.
 func (p *Protector) WithCheckpoints(config ProtectorConfig) (*Protector, error) {
-	disks := config.Disks
-	config.Disks = nil
-	second, err := NewProtector(config)
+	second, err := newProtector(config, p)
 	if err != nil {
 		return nil, fmt.Errorf("add checkpoints: %w", err)
 	}
-	second.config.Disks, second.replicator, second.activity, second.diskOwner = disks, p.replicator, p.activity, p
 	return second, nil
 }
 

@@ -115,7 +115,7 @@ func TestJoinWaitsForTheLeaseCore(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		hearsEverybody := lease.NewDriver(n.DB, boottime.Boot{}, n.Log, func(string) time.Time { return time.Now() })
 		base := n.Base
-		base.Peers = cluster.NewPeers(n.Peers.Syncer, n.Peers.Presence, hearsEverybody, nil)
+		base.Peers = cluster.NewPeers(n.Peers.Syncer, hearsEverybody, nil)
 		waits := func() bool {
 			began := time.Now()
 			membership.AwaitPeer(membership.New(base, n.Core, nil, nil, nil, nil, nil, nil), t.Context(), ha.ModeNone)

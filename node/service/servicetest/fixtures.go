@@ -30,10 +30,11 @@ func PairBase(t *testing.T, events *eventstest.Fixture) (service.Base, *lease.Dr
 	if err != nil {
 		t.Fatal(err)
 	}
-	presence, guests := cluster.NewPresence("a"), guest.NewManager(guest.NodeDeps{})
-	core, monitor := lease.NewDriver(db, boottime.Boot{}, log, presence.LastSeen), cluster.NewPeerMonitor(db, events.Journal, events.Alarms, log)
-	syncer := cluster.NewRecordSyncer(db, self, clustertest.Pair(t, db), monitor, core, nil, log)
-	peers := cluster.NewPeers(syncer, presence, core, guests.SeatPartner)
+	members := clustertest.Pair(t, db)
+	guests := guest.NewManager(guest.NodeDeps{})
+	core, monitor := lease.NewDriver(db, boottime.Boot{}, log, members.Presence().LastSeen), cluster.NewPeerMonitor(db, events.Journal, events.Alarms, log)
+	syncer := cluster.NewRecordSyncer(db, self, members, monitor, core, nil, log)
+	peers := cluster.NewPeers(syncer, core, guests.SeatPartner)
 	return service.Base{Node: "a", Self: self, Guests: guests, Peers: peers, Journal: events.Journal, Alarms: events.Alarms, Log: log}, core
 }
 

@@ -53,8 +53,8 @@ const restartVetting = 200 * time.Millisecond
 // The names of one cluster are limited, because a witness cannot trust a cluster.
 const maxNames, maxNameLength = 256, 128
 
-// Gate implements transport.Gate. It is safe for concurrent use.
-type Gate struct {
+// Options describe the voter that a Gate belongs to.
+type Options struct {
 	// IsPresent, if set, reports whether a node has just been heard from.
 	IsPresent func(node string) bool
 	// OnRefusal, if set, is called for each remote end that is refused for good.
@@ -62,7 +62,11 @@ type Gate struct {
 
 	// IsWitness is set for a voter that serves many clusters, and dials nobody.
 	IsWitness bool
+}
 
+// Gate implements transport.Gate. It is safe for concurrent use.
+type Gate struct {
+	options     Options
 	db          *store.DB
 	hasWritten  atomic.Bool // a replicated disk was written since the last pulse
 	vetted      chan struct{}
@@ -81,8 +85,8 @@ type Gate struct {
 }
 
 // New returns a Gate that shows no lineage until Start.
-func New(db *store.DB) *Gate {
-	g := &Gate{db: db, clusters: map[string]map[string]sighting{}, dirty: map[string]bool{}, admissions: map[[2]string]*admission{}}
+func New(db *store.DB, options Options) *Gate {
+	g := &Gate{options: options, db: db, clusters: map[string]map[string]sighting{}, dirty: map[string]bool{}, admissions: map[[2]string]*admission{}}
 	g.vetted = make(chan struct{})
 	g.endVetting = sync.OnceFunc(func() { close(g.vetted) })
 	return g
@@ -254,8 +258,8 @@ func (g *Gate) IsAwaited(cluster, name string) bool {
 // Admit implements transport.Gate.
 func (g *Gate) Admit(remote transport.Remote) (context.Context, wire.Progress, error) {
 	a, err := g.admit(remote)
-	if refusal := new(wire.RefusedError); errors.As(err, &refusal) && Standing(refusal.Code).IsFinal() && g.OnRefusal != nil {
-		g.OnRefusal(remote.Name, Standing(refusal.Code))
+	if refusal := new(wire.RefusedError); errors.As(err, &refusal) && Standing(refusal.Code).IsFinal() && g.options.OnRefusal != nil {
+		g.options.OnRefusal(remote.Name, Standing(refusal.Code))
 	}
 	switch {
 	case err != nil:
@@ -291,7 +295,7 @@ func (g *Gate) admit(remote transport.Remote) (*admission, error) {
 		return nil, &wire.RefusedError{Code: string(Replaced), Message: fmt.Sprintf("this host was replaced as node %s", remote.Name)}
 	case standing == Copied || last.ID != 0 && !descends(theirs.Runs, seen):
 		return nil, &wire.RefusedError{Code: string(Copied), Message: fmt.Sprintf("the state directory of %s is a clone or an older copy", remote.Name)}
-	case standing == Moved && (g.wasJustHeard(remote) || g.IsPresent != nil && g.IsPresent(remote.Name)):
+	case standing == Moved && (g.wasJustHeard(remote) || g.options.IsPresent != nil && g.options.IsPresent(remote.Name)):
 		return nil, fmt.Errorf("another host still answers as node %s", remote.Name)
 	case standing == Moved:
 		return nil, &wire.RefusedError{Code: CodeConfirmed, Message: fmt.Sprintf("the moved state directory of %s is not confirmed yet", remote.Name)}
@@ -310,7 +314,7 @@ var errRefusedHere = errors.New("the state directory of the answering host is no
 // judgeSelf returns why this voter must not serve a cluster, given what one of its nodes knows. The caller must hold g.mu.
 func (g *Gate) judgeSelf(cluster string, theirs wire.Lineage) error {
 	isBehind := theirs.Seen != nil && g.shown != nil && !descends(g.shown, *theirs.Seen)
-	if isBehind && g.IsWitness && !slices.Contains(g.own.RefusedBy, cluster) {
+	if isBehind && g.options.IsWitness && !slices.Contains(g.own.RefusedBy, cluster) {
 		g.own.RefusedBy, g.isOwnDirty = append(slices.Clip(g.own.RefusedBy), cluster), true
 		for name := range g.clusters[cluster] {
 			g.dismiss([2]string{cluster, name})
@@ -324,7 +328,7 @@ func (g *Gate) judgeSelf(cluster string, theirs wire.Lineage) error {
 		return errRefusedHere
 	case g.own.Standing == Moved:
 		return errors.New("the moved state directory of the answering host is not confirmed yet")
-	case g.IsWitness && theirs.Seen != nil && !theirs.WasJustSeen && time.Since(g.started) < recently && theirs.Seen.ID != g.shown[len(g.shown)-1].ID:
+	case g.options.IsWitness && theirs.Seen != nil && !theirs.WasJustSeen && time.Since(g.started) < recently && theirs.Seen.ID != g.shown[len(g.shown)-1].ID:
 		// This node may have missed a vote that the witness has lost, and the node that knows of it has not called yet.
 		return errors.New("the witness has just started")
 	}

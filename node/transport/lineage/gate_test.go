@@ -25,7 +25,11 @@ func openDB(t *testing.T) *store.DB {
 }
 
 func start(t *testing.T, db *store.DB, place Place) *Gate {
-	g := New(db)
+	return startWith(t, db, place, Options{})
+}
+
+func startWith(t *testing.T, db *store.DB, place Place, options Options) *Gate {
+	g := New(db, options)
 	if err := g.Start(place, true); err != nil {
 		t.Fatal(err)
 	}
@@ -213,8 +217,7 @@ func TestVoterThatHasLostAVoteStops(t *testing.T) {
 			vote(t, w)
 			mustConnect(t, b, "b", w)
 			<-time.After(recently)
-			w = start(t, older, Place{})
-			w.IsWitness = isWitness
+			w = startWith(t, older, Place{}, Options{IsWitness: isWitness})
 			if _, err := connect(a, "a", w); isWitness && err == nil {
 				t.Error("the witness votes before the other node could call")
 			}
@@ -223,7 +226,7 @@ func TestVoterThatHasLostAVoteStops(t *testing.T) {
 			if _, err := connect(b, "b", w); err == nil || l.heartbeat() == nil {
 				t.Errorf("witness %v: it still votes", isWitness)
 			}
-			if w.IsWitness == w.Standing().IsFinal() {
+			if isWitness == w.Standing().IsFinal() {
 				t.Errorf("witness %v: the standing is %q", isWitness, w.Standing())
 			}
 			runFor(t, w, time.Second)

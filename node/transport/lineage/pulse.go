@@ -76,7 +76,7 @@ func (g *Gate) Run(ctx context.Context) {
 func (g *Gate) needsIdlePulse() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return !g.IsWitness || len(g.dirty) > 0
+	return !g.options.IsWitness || len(g.dirty) > 0
 }
 
 func (g *Gate) commitID() (id int) {

@@ -41,7 +41,9 @@ type Host struct {
 
 // NewHost returns a standalone Host.
 func NewHost(t *testing.T) *Host {
-	return newHost(t, func(_ *testing.T, db *store.DB) *cluster.Members { return cluster.NewMembers(db, transport.TCP{}, "a") })
+	return newHost(t, func(_ *testing.T, db *store.DB) *cluster.Members {
+		return cluster.NewMembers(db, transport.TCP{}, cluster.NewPresence("a"))
+	})
 }
 
 // NewPairedHost returns a Host in a cluster with node b, which has never answered.
@@ -57,10 +59,11 @@ func newHost(t *testing.T, newMembers func(*testing.T, *store.DB) *cluster.Membe
 	var err error
 	h.Self, err = cluster.RecordAgentStart(db, h.Node)
 	h.Must(err)
-	presence, monitor := cluster.NewPresence(h.Node), cluster.NewPeerMonitor(db, h.Journal, h.Alarms, log)
-	core := lease.NewDriver(db, boottime.Boot{}, log, presence.LastSeen)
-	syncer := cluster.NewRecordSyncer(db, h.Self, newMembers(t, db), monitor, core, nil, log)
-	h.Peers = cluster.NewPeers(syncer, presence, core, func(string) string { return "" })
+	members := newMembers(t, db)
+	monitor := cluster.NewPeerMonitor(db, h.Journal, h.Alarms, log)
+	core := lease.NewDriver(db, boottime.Boot{}, log, members.Presence().LastSeen)
+	syncer := cluster.NewRecordSyncer(db, h.Self, members, monitor, core, nil, log)
+	h.Peers = cluster.NewPeers(syncer, core, func(string) string { return "" })
 	h.Guests = guest.NewManager(guest.NodeDeps{
 		Name: h.Node, StateDir: dir, RuntimeDir: dir, RAMDir: dir, Snapshots: h.Local, DB: db, Log: log, Journal: h.Journal, Alarms: h.Alarms,
 		Core: core, Peers: h.Peers, Planner: guest.NewStartPlanner(h.Node, h.Peers, h.Journal, h.Alarms), Agent: servicetest.IdleAgent{},
