@@ -201,7 +201,10 @@ func (g *Guest) OverruleRecord(change func(*records.Guest)) error {
 type writeRule func(s *State, newest records.Guest) bool
 
 func hasNoOtherOwner(s *State, newest records.Guest) bool {
-	return s.owner == "" || (s.IsOwner() && newest.Epoch <= s.epoch)
+	if s.owner == "" { // either the lease core has not answered yet, or this node was the owner until it left the guest's seat
+		return s.epoch == 0 || newest.Epoch <= s.epoch
+	}
+	return s.IsOwner() && newest.Epoch <= s.epoch
 }
 
 func isOwnedHere(s *State, newest records.Guest) bool {

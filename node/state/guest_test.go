@@ -1,6 +1,7 @@
 package state_test
 
 import (
+	"errors"
 	"sync"
 	"testing"
 	"time"
@@ -97,5 +98,28 @@ func TestProtectionLevel(t *testing.T) {
 		if now := g.State(); now.ProtectionLevel() != test.want {
 			t.Errorf("%+v: %s", test, now.ProtectionLevel())
 		}
+	}
+}
+
+// The new owner's record is stored before it is merged, and meanwhile a former owner outside the seat knows of no owner.
+func TestFormerOwnerOutsideTheSeatDoesNotWriteInTheNewEpoch(t *testing.T) {
+	t.Parallel()
+	g := statetest.NewGuest(t, "a")
+	g.SetOwner("a", 1)
+	g.LeaveSeat()
+
+	theirs := g.State().Record()
+	theirs.Epoch = 2
+	err := g.Host.DB.Update(func(tx *store.Tx) error {
+		_, err := records.Guests.Put(tx, g.ID, theirs)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	err = g.UpdateRecord(func(r *records.Guest) { r.Run = !r.Run })
+	if !errors.Is(err, state.ErrNotOwned) {
+		t.Errorf("the former owner has overruled the new one: %v", err)
 	}
 }
