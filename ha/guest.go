@@ -69,6 +69,7 @@ type ownerState struct {
 	isUnattached    bool   // the seat began in sync, and replication has not reported on it yet
 	replicaRequest  uint64 // from the last ReplicaState
 	settledRev      uint64
+	stopRev         uint64 // the revision that last cleared Run; it affects only the status
 	switchoverSeq   uint64 // Seq of the first heartbeat that announced a switchover
 
 	gateClosed  bool // the agent's last OutputGated was true, and has not lapsed

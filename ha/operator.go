@@ -132,6 +132,9 @@ func (c *LeaseCore) setRun(e SetRun) {
 		if g.rec.Run != e.Run {
 			g.rec.Run = e.Run
 			c.bumpRevision(g)
+			if !e.Run {
+				g.hold.stopRev = g.rec.Rev
+			}
 		}
 		c.reply(e.ID, OK, "")
 	}

@@ -27,6 +27,9 @@ type GuestStatus struct {
 	// FastFailoverObstacle says why the guest would not fail over fast if its owner died now. It is empty if it would.
 	FastFailoverObstacle string
 	TiebreakerInForce    bool // the record names the configured tiebreaker, without which the guest cannot fail over
+	// IsWantedByVoters is set on the owner while the other voters may hold a record that has a tiebreaker and wants the guest
+	// to run. A stop or the end of protection clears it only when one of them has stored that.
+	IsWantedByVoters bool
 }
 
 // AlarmStatus identifies a raised alarm.
@@ -64,6 +67,7 @@ func (c *LeaseCore) status(guests []guest) LeaseCoreStatus {
 			GuestRecord: g.rec, Deadline: c.deadline(g), ReplicaResumable: g.cand.ready,
 			CheckpointSequence: g.cand.sequence, Verdict: g.lastVerdict, FastFailoverObstacle: c.fastFailoverObstacle(g),
 			TiebreakerInForce: g.rec.Arbiter != "" && g.rec.Arbiter == c.cluster.arbiter(g.rec.Owner),
+			IsWantedByVoters:  g.rec.Bound != "" && (g.rec.Run || g.hold.stopRev > g.hold.settledRev),
 		}
 		gs.Outdated = gs.Outdated || g.hold.isUnattached // promise no failover before the new standby has confirmed its replica
 		if g.lastGranted != c.start {

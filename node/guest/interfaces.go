@@ -14,6 +14,7 @@ import (
 type leaseClient interface {
 	RequestFromLeaseCore(ctx context.Context, newEvent func(requestID uint64, guest ha.GuestID) ha.Event) error
 	isReplicaEligible(ctx context.Context) bool
+	mayFailOver() bool
 	outdateReplica(ctx context.Context) error
 }
 

@@ -111,6 +111,23 @@ func (l *LeaseRecord) isReplicaEligible(ctx context.Context) bool {
 	return err == nil && len(leases) == 1 && !leases[0].Outdated
 }
 
+// mayFailOver reports whether the partner could take the guest over. That depends on what the voters have been told, so it
+// can hold for a guest that is already stopped or unprotected on this node.
+func (l *LeaseRecord) mayFailOver() bool {
+	now := l.guest.State()
+	if now.IsReplicaOutdatedConfirmed() {
+		return false
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), settleTimeout)
+	defer cancel()
+	status, err := l.core.GuestStatus(ctx, l.guest.ID)
+	if err != nil { // the agent is stopping
+		return now.IsRunning() && l.guest.HasConfiguredProtection()
+	}
+	return len(status.Guests) == 1 && status.Guests[0].IsWantedByVoters
+}
+
 // IsReplicaInSync reports whether the guest is running with a replica that is in sync. It works on
 // any node.
 func (l *LeaseRecord) IsReplicaInSync(ctx context.Context) bool {

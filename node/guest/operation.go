@@ -198,16 +198,13 @@ func isOvertaken(now state.State) bool { return !now.IsOwner() || now.Record().E
 // checkSurvivesFailover fails if a failover has undone a change that the partner does not know, or is about to.
 func (o *Operation) checkSurvivesFailover() error {
 	g := o.all.guest
-	mayFailOver := func(now state.State) bool {
-		return now.IsRunning() && o.concernsPartner() && !now.IsReplicaOutdatedConfirmed()
-	}
 
 	// Soon either the replica is outdated or the lease expires. A long lease that nobody renews is waited out.
 	now := g.State()
 	began := time.Now()
 	firstDeadline := now.LeaseDeadline()
-	for now.HasLease() && mayFailOver(now) {
-		isRunningOut := now.LeaseDeadline() == firstDeadline && firstDeadline != guard.NoLeaseDeadline
+	for !isOvertaken(now) && o.all.lease.mayFailOver() {
+		isRunningOut := now.HasLease() && now.LeaseDeadline() == firstDeadline && firstDeadline != guard.NoLeaseDeadline
 		if !isRunningOut && time.Since(began) >= settleTimeout {
 			break
 		}
@@ -215,7 +212,7 @@ func (o *Operation) checkSurvivesFailover() error {
 		now = g.State()
 	}
 
-	if isOvertaken(now) || (!now.HasLease() && mayFailOver(now)) {
+	if isOvertaken(now) || (!now.HasLease() && o.all.lease.mayFailOver()) {
 		return model.Errorf(model.Unreachable, "the %s of %s may be undone by a failover: %s that this node may run the guest",
 			o.record().Noun(), g.Name(), nobodyConfirms(g)).WithHint("`vmctl vm show %s` on its owner shows whether it has taken effect.", g.Name())
 	}

@@ -19,6 +19,7 @@ import (
 type Operations struct {
 	guest    *state.Guest
 	steps    *stepLock
+	lease    leaseClient
 	peers    recordSyncer
 	pools    *pool.Manager
 	journal  *events.Journal

@@ -29,10 +29,10 @@ func (a *Manager) newGuest(uuid string, record records.Guest, local records.Loca
 // buildRecordParts builds the parts that keep what is stored of the guest.
 func (a *Manager) buildRecordParts(g *Guest, interrupted operation.List) {
 	n := a.host
-	g.Operations = &Operations{
-		guest: g.Guest, steps: &g.steps, peers: n.Peers, pools: n.Pools, journal: n.Journal, lifetime: a, interrupted: interrupted,
-	}
 	g.Lease = &LeaseRecord{guest: g.Guest, steps: &g.steps, core: n.Core, stale: make(chan struct{}, 1)}
+	g.Operations = &Operations{
+		guest: g.Guest, steps: &g.steps, lease: g.Lease, peers: n.Peers, pools: n.Pools, journal: n.Journal, lifetime: a, interrupted: interrupted,
+	}
 	g.Seat = &SeatChanger{guest: g.Guest, lease: g.Lease, core: n.Core, primary: g.Primary}
 	g.Gate = &SiteGate{guest: g.Guest, gate: a.StartGate()}
 	g.Metadata = &MetadataFile{guest: g.Guest}

@@ -114,7 +114,7 @@ func (pw *Power) OrderStop(ctx context.Context) (warnings []string, _ error) {
 	}
 	pw.clearStartAlarm() // a stopped guest is not expected to start
 	if !before.Record().Run {
-		return nil, nil
+		return pw.EarlierStopWarnings(), nil
 	}
 
 	// Until the partner or the third vote knows of the stop, a failover would restart the guest. The stop
@@ -130,8 +130,21 @@ func (pw *Power) OrderStop(ctx context.Context) (warnings []string, _ error) {
 	if now.IsReplicaOutdatedConfirmed() {
 		return nil, nil
 	}
+	return pw.failoverWarning(), nil
+}
+
+// EarlierStopWarnings repeats the warning of OrderStop for as long as a failover may undo that stop.
+func (pw *Power) EarlierStopWarnings() []string {
+	if !pw.guest.IsOwner() || !pw.lease.mayFailOver() {
+		return nil
+	}
+	return pw.failoverWarning()
+}
+
+func (pw *Power) failoverWarning() []string {
+	g := pw.guest
 	return []string{fmt.Sprintf("%s that %s must stay stopped, so a failover may start it again; see `vmctl status` on node %s",
-		nobodyConfirms(g), g.Name(), now.Partner())}, nil
+		nobodyConfirms(g), g.Name(), g.State().Partner())}
 }
 
 func (pw *Power) storeDesiredState(ctx context.Context, shouldRun bool) error {

@@ -213,7 +213,7 @@ func (r *Remover) stopForRemoval(ctx context.Context, g *guest.Guest, op *guest.
 		}
 	}
 	if now := g.State(); !now.CheckedForLeftoverQEMU() || !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
-		return nil, nil
+		return g.Power.EarlierStopWarnings(), nil
 	}
 	if force { // without this, a crash would leave a guest that is killed, but not removed
 		if err := op.Store(); err != nil {
