@@ -38,6 +38,7 @@ type Host struct {
 type Guest struct {
 	Name, Owner, Partner string
 	Run                  bool // it is meant to run
+	IsStopping           bool // it still runs, although it is not meant to
 
 	Level ha.ProtectionLevel // its own level, not the one that a migration has lent it
 	// Covers is the level that its replica supports now. Gap says why that is less than Level.

@@ -93,11 +93,14 @@ func describeOutage(atRisk []Guest) string {
 func describeProtection(guests []Guest) string {
 	var running, stopped int
 	var unflushed, older string
+	var stopping []string
 	var pools []string
 	for _, g := range guests {
 		switch {
 		case g.Run:
 			running++
+		case g.IsStopping:
+			stopping = append(stopping, g.Name)
 		case g.awaitedUpgrade() != "":
 			older = cmp.Or(older, g.awaitedUpgrade())
 		default:
@@ -116,6 +119,11 @@ func describeProtection(guests []Guest) string {
 		parts = append(parts, "1 stopped guest can be started on its partner")
 	} else if stopped > 1 {
 		parts = append(parts, fmt.Sprintf("%d stopped guests can be started on their partners", stopped))
+	}
+	if len(stopping) == 1 {
+		parts = append(parts, stopping[0]+" still runs after its stop, so it would not fail over")
+	} else if len(stopping) > 1 {
+		parts = append(parts, fmt.Sprintf("%d guests still run after their stops, so they would not fail over", len(stopping)))
 	}
 	text := cmp.Or(strings.Join(parts, ", and "), "no protected guest runs")
 	if unflushed != "" {

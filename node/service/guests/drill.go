@@ -53,7 +53,7 @@ func (d Driller) Drill(ctx context.Context, guestName string, options api.DrillO
 
 func (d Driller) drill(ctx context.Context, g *guest.Guest, op *guest.Operation, options api.DrillOptions) (result api.Drill, err error) {
 	var cutAt time.Time
-	err = op.Step(func() (err error) {
+	err = op.Step(ctx, func() (err error) {
 		cutAt, err = d.failOver(ctx, g, options)
 		return err
 	})
@@ -114,6 +114,9 @@ func (d Driller) check(ctx context.Context, g *guest.Guest, options api.DrillOpt
 		switch state := d.Power.viewer.View(ctx, g).State; {
 		case state != string(vm.StateRunning):
 			return 0, api.Errorf(api.Conflict, "it is %s", state)
+		case !g.ShouldRun():
+			return 0, api.Errorf(api.Conflict, "%v", guest.ErrStopping).
+				WithHint("Repeat `vmctl vm stop %s`, or cancel the stop with `vmctl vm start %[1]s`.", spec.Name)
 		case spec.Protection.Level == specs.ProtectNone:
 			return 0, api.Errorf(api.Conflict, "it is not protected").WithHint("Run `vmctl vm set %s --protection resume`.", spec.Name)
 		case spec.Recovery.Action == specs.RecoverLeaveStopped:

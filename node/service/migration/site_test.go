@@ -106,3 +106,24 @@ func TestMigrationToAThirdHostWaitsForTheLease(t *testing.T) {
 		s.Must(err)
 	})
 }
+
+func TestGuestThatIsShuttingDownIsNotDrilled(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		startAndInterruptStop(t, s, specs.ProtectResume)
+
+		_, err := s.A.Client.Drill(t.Context(), "web", api.DrillOptions{})
+		s.A.WantRefusal(err, api.Conflict, "has not stopped yet")
+	})
+}
+
+func TestStatusDoesNotCallAGuestStoppedThatIsShuttingDown(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		startAndInterruptStop(t, s, specs.ProtectResume)
+
+		status, err := s.B.Client.Status(t.Context())
+		s.Must(err)
+		if status.Summary != "web still runs after its stop, so it would not fail over" {
+			t.Errorf("the summary is %q", status.Summary)
+		}
+	})
+}

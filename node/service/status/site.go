@@ -120,7 +120,7 @@ func guestFacts(c *api.Cluster, v api.VM, spec specs.Spec, partner string) forec
 		Uses: admission.PlacementResources(spec.ResourceRequirements()), Resident: spec.Protection.ResumesOnFailover(),
 		Priority: spec.Recovery.Priority, HostLabels: spec.Recovery.HostLabels, ApartFrom: spec.Recovery.ApartFrom,
 		HasDisks: len(spec.Disks) > 0, IgnoresFlushes: v.Replica != nil && v.Replica.IgnoresFlushes,
-		AwaitsDurability: v.Protection.AwaitsDurability(),
+		AwaitsDurability: v.Protection.AwaitsDurability(), IsStopping: !v.Run && v.State == string(vm.StateRunning),
 	}
 	if v.RPOSeconds != nil && v.State == string(vm.StateRunning) {
 		g.CheckpointAge = service.Seconds(*v.RPOSeconds)
