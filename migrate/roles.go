@@ -166,6 +166,7 @@ type DestinationGuestState struct {
 	Running    bool
 	Paused     bool
 	Booted     bool // the guest was booted from its disks instead of being resumed
+	StaysOff   bool // the guest has no process, and is not meant to run
 
 	Fetching bool    // post-copy is in progress
 	Fetched  float64 // fraction of the memory that has arrived, while Fetching

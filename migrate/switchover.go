@@ -73,6 +73,9 @@ func (m *machine) awaitRunning(ctx context.Context) error {
 		if m.Source.State().Removed {
 			return GuestRemovedError(m.Guest)
 		}
+		if err == nil && remote.Owned && !remote.TakingOver && remote.StaysOff { // it has been stopped on arrival
+			return nil
+		}
 		if wait.Sleep(ctx, activationPollInterval); errors.Is(context.Cause(ctx), errTakenBack) {
 			return errTakenBack
 		} else if ctx.Err() != nil {

@@ -56,6 +56,7 @@ func remoteState(v api.VM) migrate.DestinationGuestState {
 	s := migrate.DestinationGuestState{
 		Owned: v.Owner == v.Node, TakingOver: isTakingOver, HasProcess: v.PID != 0,
 		Running: v.State == string(vm.StateRunning), Paused: v.State == string(vm.StatePaused), Booted: v.Booted,
+		StaysOff: v.PID == 0 && !v.Run,
 	}
 	if v.Arriving != nil {
 		s.Fetching, s.Fetched = true, v.Arriving.Progress
