@@ -38,7 +38,7 @@ func (g *Guest) Do(ctx context.Context, command Command, run func(context.Contex
 		}
 
 		if command.InOneStep {
-			return op.Step(checkAndRun)
+			return op.Step(ctx, checkAndRun)
 		}
 		return checkAndRun()
 	})

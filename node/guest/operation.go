@@ -16,9 +16,10 @@ import (
 
 // Operation is an operation that this agent has admitted for a guest. Guest.Do passes it to its command.
 type Operation struct {
-	all    *Operations
-	cancel context.CancelFunc // nil for a creation
-	ending operation.Ending   // only the command's goroutine uses it
+	all     *Operations
+	attempt string             // see Command
+	cancel  context.CancelFunc // nil for a creation
+	ending  operation.Ending   // only the command's goroutine uses it
 	// wasProtected is set if the guest had protection at the admission. Its partner would take it over until it hears otherwise.
 	wasProtected bool
 
@@ -118,7 +119,10 @@ func (o *Operation) AddTo(r *records.Guest) {
 }
 
 // Step runs a function that no other step on the guest may overlap, not even that of a stop or a switchover. Steps do not nest.
-func (o *Operation) Step(step func() error) error { return o.all.steps.run(step) }
+// It fails instead if the command is cancelled, or this node loses the guest, while it waits for another step.
+func (o *Operation) Step(ctx context.Context, step func() error) error {
+	return o.all.steps.runForCommand(ctx, o.all.guest, o.attempt, step)
+}
 
 // WithoutLock interrupts the current step for work that may take hours, so that the guest can be stopped or switched over
 // meanwhile. It fails if the guest has been started or lost by then.

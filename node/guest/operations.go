@@ -49,7 +49,7 @@ func (all *Operations) do(ctx context.Context, command Command, run func(context
 func (all *Operations) admit(ctx context.Context, command Command) (context.Context, *Operation, error) {
 	request := operation.Record{Kind: command.Kind}.With(command.Params)
 	ctx, request = operation.Begin(ctx, request, all.guest.NodeName(), time.Now())
-	o := &Operation{all: all, holder: operation.Holder{Record: request}, ending: command.Kind.Ending()}
+	o := &Operation{all: all, attempt: command.Attempt, holder: operation.Holder{Record: request}, ending: command.Kind.Ending()}
 	ctx, o.cancel = context.WithCancel(ctx)
 
 	var err error

@@ -260,6 +260,10 @@ func removeIfExists(path string) error {
 // memory.
 func (sr *SnapshotRestorer) Restore(ctx context.Context, restore records.PendingRestore) error {
 	g := sr.guest
+	if !g.IsOwner() || g.IsRemoved() { // nobody would confirm that the replica is outdated
+		return errNotOwned(g, "restore")
+	}
+
 	g.BeginPlannedStop(StartTimeout)
 	defer g.EndPlannedStop(true)
 	m, err := g.WaitForStart(ctx)
@@ -287,7 +291,10 @@ func (sr *SnapshotRestorer) Restore(ctx context.Context, restore records.Pending
 		m = g.State().Machine()
 	}
 	if m != nil {
-		if err := m.Kill(context.WithoutCancel(ctx)); err != nil {
+		// The restore is committed. If the planned stop ended before the exit is handled, the guest would stay off.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), StartTimeout)
+		defer cancel()
+		if err := m.Kill(ctx); err != nil {
 			return err
 		}
 		if err := g.Await(ctx, func(s *state.State) bool { return s.Machine() != m && !s.HandlingExit() }); err != nil {

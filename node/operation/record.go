@@ -144,6 +144,22 @@ func (l List) WithCommitted(kind Kind) List {
 	return l
 }
 
+// Starts reports whether an operation of a kind is to start its guest at the end.
+func (l List) Starts(kind Kind) bool {
+	return l.Has(func(r Record) bool { return r.Kind == kind && r.Starts })
+}
+
+// WithoutStart returns a copy in which the operations of a kind do not start their guest.
+func (l List) WithoutStart(kind Kind) List {
+	l = slices.Clone(l)
+	for i := range l {
+		if l[i].Kind == kind {
+			l[i].Starts = false
+		}
+	}
+	return l
+}
+
 // Find returns the first record that matches.
 func (l List) Find(matches func(Record) bool) (_ Record, found bool) {
 	if i := slices.IndexFunc(l, matches); i >= 0 {

@@ -74,7 +74,7 @@ func (m *Mover) moveDisk(ctx context.Context, g *guest.Guest, op *guest.Operatio
 	progress func(api.DiskMove),
 ) (status api.DiskMove, err error) {
 	var relocation replication.DiskRelocation
-	err = op.Step(func() (err error) {
+	err = op.Step(ctx, func() (err error) {
 		status, relocation, err = m.plan(ctx, g, diskName, options)
 		return err
 	})

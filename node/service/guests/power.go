@@ -93,7 +93,7 @@ func (p *Power) Act(ctx context.Context, guestName string, verb api.LifecycleOpe
 		p.cancelReboot(ctx, g)
 	}
 	killedEarly := verb == api.Kill && guest.KillIfStopping(ctx, g)
-	err = g.Step(func() (err error) {
+	err = g.CommandStep(ctx, string(verb), func() (err error) {
 		v, err = p.actInStep(ctx, g, nil, verb, option, killedEarly)
 		return err
 	})
@@ -297,11 +297,23 @@ func (p *Power) bringDown(ctx context.Context, g *guest.Guest, verb string, term
 	if now := g.State(); !now.IsRunning() && !now.MayBeStarting() && !now.ShouldRun() {
 		return nil, api.Errorf(api.Conflict, "%s %s: it is already stopped", verb, g.Name())
 	}
-	warnings, err := g.Power.OrderStop(ctx)
+	err := cancelStartAfterRestore(g)
+	if err != nil {
+		return nil, err
+	}
+	warnings, err = g.Power.OrderStop(ctx)
 	if err != nil {
 		return nil, err
 	}
 	return warnings, endQEMU(ctx, g, verb, terminate)
+}
+
+// cancelStartAfterRestore keeps a restore that is in progress from undoing a stop, which is the user's later wish.
+func cancelStartAfterRestore(g *guest.Guest) error {
+	if !g.OwnedOperations().Starts(operation.Restore) {
+		return nil
+	}
+	return g.UpdateOwnedRecord(func(r *records.Guest) { r.Operations = r.Operations.WithoutStart(operation.Restore) })
 }
 
 func endQEMU(ctx context.Context, g *guest.Guest, verb string, terminate func(context.Context, *state.Machine) error) error {

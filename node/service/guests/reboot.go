@@ -24,7 +24,7 @@ func (p PendingChanges) reboot(ctx context.Context, guestName string, timeout ti
 	var v api.VM
 	command := guest.Command{Kind: operation.Reboot, Params: operation.RebootParams{StopTimeout: timeout}, Attempt: "reboot"}
 	err = g.Do(ctx, command, func(opCtx context.Context, op *guest.Operation) error {
-		err := op.Step(func() error { return storeReboot(opCtx, g, op) })
+		err := op.Step(opCtx, func() error { return storeReboot(opCtx, g, op) })
 		if err != nil {
 			return err
 		}

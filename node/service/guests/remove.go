@@ -75,6 +75,12 @@ func (r *Remover) remove(ctx context.Context, guestName string, killIfRunning, d
 		return report, api.Errorf(api.Unreachable, "remove %s: node %s does not answer, so the replica there cannot be removed", guestName, partner).
 			WithHint("Wait for that node, or give --force. Then the replica is removed when the node is back.%s", forceWarning(g))
 	}
+	if killIfRunning {
+		err = r.endShutdown(ctx, g)
+		if err != nil {
+			return report, err
+		}
+	}
 
 	command := guest.Command{
 		Kind: operation.Remove, Params: operation.RemoveParams{DiscardsEdits: discardsEdits}, Attempt: "remove", InOneStep: true,
@@ -85,6 +91,18 @@ func (r *Remover) remove(ctx context.Context, guestName string, killIfRunning, d
 		return err
 	})
 	return report, err
+}
+
+// endShutdown kills a guest whose stop or reboot would hold the step lock until its timeout, unless the removal is to be refused.
+func (r *Remover) endShutdown(ctx context.Context, g *guest.Guest) error {
+	err := r.storage.RefuseHoldingUserDisks(g)
+	if err != nil {
+		return err
+	}
+
+	r.power.cancelReboot(ctx, g)
+	guest.KillIfStopping(ctx, g)
+	return nil
 }
 
 func (r *Remover) removeInStep(ctx context.Context, g *guest.Guest, op *guest.Operation, partner string,

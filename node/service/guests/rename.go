@@ -53,7 +53,7 @@ func (e *Editor) rename(ctx context.Context, g *guest.Guest, op *guest.Operation
 }
 
 func (e *Editor) storeName(ctx context.Context, g *guest.Guest, op *guest.Operation, name string) error {
-	return op.Step(func() error { return e.storeNameInStep(ctx, g, op, name) })
+	return op.Step(ctx, func() error { return e.storeNameInStep(ctx, g, op, name) })
 }
 
 func (e *Editor) storeNameInStep(ctx context.Context, g *guest.Guest, op *guest.Operation, name string) error {

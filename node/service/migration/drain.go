@@ -333,6 +333,16 @@ func (d *Drainer) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 	if g.LeavesInDrill(ctx) {
 		return nil
 	}
+
+	// A switchover would void a restore, whose new disks are on this node alone. A host that shuts down cannot wait.
+	isRestore := func(h operation.Holder) bool {
+		return h.Kind == operation.Restore && !h.IsUnattended && !d.Self.IsDown()
+	}
+	err := awaitOperations(ctx, g, isRestore)
+	if err != nil {
+		return err
+	}
+
 	checkLabels := func() error { return d.topology.CheckHostLabels(g.Spec(), d.Peers.PartnerOf(g.ID)) }
 	if err := cmp.Or(d.uplinks.CheckPartner(g), d.checkPartnerCanRun(g), checkLabels()); err != nil && !d.Self.IsDown() && !d.hasThirdNode() {
 		return err

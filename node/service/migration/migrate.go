@@ -110,7 +110,7 @@ func (m *Migrator) runMigration(ctx context.Context, g *guest.Guest, op *guest.O
 	if options.To == m.Node {
 		return initial, api.Errorf(api.Conflict, "migrate %s: it is on node %s already", g.Name(), options.To)
 	}
-	if err := refuseIfStopping(g, op); err != nil {
+	if err := refuseIfStopping(ctx, g, op); err != nil {
 		return initial, err
 	}
 	if err := m.topology.Current().PrepareDestination(ctx, g, options, &initial, progress); err != nil {
@@ -140,7 +140,7 @@ func (m *Migrator) runMigration(ctx context.Context, g *guest.Guest, op *guest.O
 }
 
 // refuseIfStopping waits for a stop whose command still runs, and refuses a guest that has outlived its stop.
-func refuseIfStopping(g *guest.Guest, op *guest.Operation) error {
+func refuseIfStopping(ctx context.Context, g *guest.Guest, op *guest.Operation) error {
 	isStopping := func() bool {
 		now := g.State()
 		return now.IsRunning() && !now.ShouldRun()
@@ -149,7 +149,7 @@ func refuseIfStopping(g *guest.Guest, op *guest.Operation) error {
 		return nil
 	}
 
-	return op.Step(func() error {
+	return op.Step(ctx, func() error {
 		if !isStopping() {
 			return nil
 		}
@@ -220,19 +220,25 @@ var drainOptions = api.MigrationOptions{MaxSlowdown: migrate.DefaultSlowdown}
 // wait until the guest runs there, because the caller waits for all guests at the end.
 func (m *Migrator) evacuate(ctx context.Context, g *guest.Guest, progress func(api.Migration)) error {
 	isInTheWay := func(h operation.Holder) bool { return !h.IsUnattended && !h.Kind.IsBackground() && h.Uses != 0 }
-	for g.Activity().Has(isInTheWay) {
-		if wait.Sleep(ctx, evacuatePollInterval); ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
+	err := awaitOperations(ctx, g, isInTheWay)
+	if err != nil || !g.IsOwner() {
+		return err
 	}
-	if !g.IsOwner() {
-		return nil
-	}
-	_, err := m.migrateGuest(ctx, g, drainOptions, true, progress)
+	_, err = m.migrateGuest(ctx, g, drainOptions, true, progress)
 	if err == nil || !g.IsOwner() {
 		return nil
 	}
 	return errors.New(migrationFailureReason(g.Name(), m.Node, err))
+}
+
+// awaitOperations waits until none of the guest's operations matches.
+func awaitOperations(ctx context.Context, g *guest.Guest, matches func(operation.Holder) bool) error {
+	for g.Activity().Has(matches) {
+		if !wait.Sleep(ctx, evacuatePollInterval) {
+			return context.Cause(ctx)
+		}
+	}
+	return nil
 }
 
 // MigrateHome is the failback of a guest without checkpoints. Nothing forces it, so it has all checks of a user's migration.

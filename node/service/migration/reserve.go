@@ -32,7 +32,7 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 	if err := j.op.Claim(ctx, "migrate", needs); err != nil {
 		return err
 	}
-	return j.op.Step(func() error { return j.storeMigration(ctx, kind) })
+	return j.op.Step(ctx, func() error { return j.storeMigration(ctx, kind) })
 }
 
 func (j *migrationJob) storeMigration(ctx context.Context, kind migrate.Kind) error {

@@ -122,7 +122,7 @@ func (j *migrationJob) UpdateThrottle(change func(*migrate.ThrottleSettings)) {
 // Pause pauses the guest for the whole migration and returns the time of the pause. Whichever node
 // owns the guest afterwards unpauses it.
 func (j *migrationJob) Pause(ctx context.Context) (pausedAt time.Time, err error) {
-	err = j.op.Step(func() (err error) {
+	err = j.op.Step(ctx, func() (err error) {
 		pausedAt, err = j.pauseIfRunning(ctx)
 		return err
 	})

@@ -250,7 +250,7 @@ func (c *Cloner) startFromMemory(ctx context.Context, g *guest.Guest, op *guest.
 		file := g.DiskFile(d)
 		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
 	}
-	err = op.Step(func() error {
+	err = op.Step(ctx, func() error {
 		if now := g.State(); now.ShouldRun() || now.LocalState().Epoch != 0 { // the memory would not fit what the guest has written
 			return api.Errorf(api.Conflict, "resume %s: it has been started meanwhile", g.Name())
 		}

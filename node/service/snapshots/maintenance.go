@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"vmctl/node/events"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/snapshot"
@@ -105,6 +106,11 @@ func (s *Stores) isInUse(snap storedSnapshot) bool {
 	if g == nil {
 		return false
 	}
+	isItsRestore := func(h operation.Holder) bool { return h.Kind == operation.Restore && h.Source == snap.Name }
+	if g.Activity().Has(isItsRestore) {
+		return true
+	}
+
 	now := g.State()
 	restore := now.PendingRestore()
 	return restore != nil && restore.Snapshot == snap.Key

@@ -153,28 +153,44 @@ func (r *Restorer) revert(ctx context.Context, g *guest.Guest, op *guest.Operati
 	if snap, err = r.snapshots.fetch(ctx, snap); err != nil {
 		return work, snapshotError("restore "+g.Name(), err)
 	}
-	wanted := g.ShouldRun()
 	if err := r.restore(ctx, g, snap, to, resumes, &work, progress); err != nil {
 		return work, snapshotError(fmt.Sprintf("restore %s from snapshot %s", g.Name(), snap.Name), err)
 	}
-	if resumes || wanted {
+	if resumes || g.ShouldRun() {
 		work.Phase = api.SnapshotStarting
 		progress(work)
-		if err := r.power.StartGuest(ctx, g, wanted); err != nil {
+		err = op.Step(ctx, func() error { return r.startRestored(ctx, g, resumes, &work) })
+		if err != nil {
 			return work, err
 		}
-		m := g.State().Machine()
-		work.Resumed = m != nil && m.RestoredFromSnapshot
 	}
 	if g.State().Machine() == nil { // for a running guest, the old disk files are deleted in the background
 		g.Primary.Relocator.RemoveLeftoverFiles()
 	}
+	work.Phase, work.Progress = api.SnapshotDone, 1
+	return work, nil
+}
+
+// startRestored starts the guest, unless a user has stopped it since the restore began. It must be called within a step.
+func (r *Restorer) startRestored(ctx context.Context, g *guest.Guest, resumes bool, work *api.SnapshotProgress) error {
+	wanted := g.ShouldRun()
+	if !wanted && !g.OwnedOperations().Starts(operation.Restore) {
+		work.Warnings = append(work.Warnings, fmt.Sprintf("the guest was stopped during the restore; start it with `vmctl vm start %s`", g.Name()))
+		return nil
+	}
+
+	err := r.power.StartGuest(ctx, g, wanted)
+	if err != nil {
+		return err
+	}
+
+	m := g.State().Machine()
+	work.Resumed = m != nil && m.RestoredFromSnapshot
 	if resumes && !work.Resumed {
 		work.Warnings = append(work.Warnings, fmt.Sprintf("the guest boots from the disks of the snapshot, "+
 			"because its memory could not be used: see `vmctl events --vm %s`", g.Name()))
 	}
-	work.Phase, work.Progress = api.SnapshotDone, 1
-	return work, nil
+	return nil
 }
 
 // checkRestoreSpace fails if the restore, which writes up to need bytes to dir, would use the free
