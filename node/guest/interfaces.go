@@ -12,10 +12,15 @@ import (
 
 // leaseClient asks the lease core about one guest. *LeaseRecord implements it.
 type leaseClient interface {
+	voterView
 	RequestFromLeaseCore(ctx context.Context, newEvent func(requestID uint64, guest ha.GuestID) ha.Event) error
 	isReplicaEligible(ctx context.Context) bool
-	mayFailOver() bool
 	outdateReplica(ctx context.Context) error
+}
+
+// voterView knows what the other voters may hold of the guest's lease record. *LeaseRecord implements it.
+type voterView interface {
+	isWantedByVoters() bool
 }
 
 // leaseStatusReader reads a guest's lease records. *lease.Driver implements it.

@@ -113,17 +113,17 @@ func (l *LeaseRecord) isReplicaEligible(ctx context.Context) bool {
 
 // mayFailOver reports whether the partner could take the guest over. That depends on what the voters have been told, so it
 // can hold for a guest that is already stopped or unprotected on this node.
-func (l *LeaseRecord) mayFailOver() bool {
-	now := l.guest.State()
-	if now.IsReplicaOutdatedConfirmed() {
-		return false
-	}
+func mayFailOver(g *state.Guest, voters voterView) bool {
+	return !g.State().IsReplicaOutdatedConfirmed() && voters.isWantedByVoters()
+}
 
+// isWantedByVoters returns ha.GuestStatus.IsWantedByVoters.
+func (l *LeaseRecord) isWantedByVoters() bool {
 	ctx, cancel := context.WithTimeout(context.Background(), settleTimeout)
 	defer cancel()
 	status, err := l.core.GuestStatus(ctx, l.guest.ID)
 	if err != nil { // the agent is stopping
-		return now.IsRunning() && l.guest.HasConfiguredProtection()
+		return l.guest.IsRunning() && l.guest.HasConfiguredProtection()
 	}
 	return len(status.Guests) == 1 && status.Guests[0].IsWantedByVoters
 }

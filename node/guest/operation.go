@@ -207,7 +207,7 @@ func (o *Operation) checkSurvivesFailover() error {
 	now := g.State()
 	began := time.Now()
 	firstDeadline := now.LeaseDeadline()
-	for !isOvertaken(now) && o.all.lease.mayFailOver() {
+	for !isOvertaken(now) && mayFailOver(g, o.all.lease) {
 		isRunningOut := now.HasLease() && now.LeaseDeadline() == firstDeadline && firstDeadline != guard.NoLeaseDeadline
 		if !isRunningOut && time.Since(began) >= settleTimeout {
 			break
@@ -216,7 +216,7 @@ func (o *Operation) checkSurvivesFailover() error {
 		now = g.State()
 	}
 
-	if isOvertaken(now) || (!now.HasLease() && o.all.lease.mayFailOver()) {
+	if isOvertaken(now) || (!now.HasLease() && mayFailOver(g, o.all.lease)) {
 		return model.Errorf(model.Unreachable, "the %s of %s may be undone by a failover: %s that this node may run the guest",
 			o.record().Noun(), g.Name(), nobodyConfirms(g)).WithHint("`vmctl vm show %s` on its owner shows whether it has taken effect.", g.Name())
 	}

@@ -19,7 +19,7 @@ import (
 type Operations struct {
 	guest    *state.Guest
 	steps    *stepLock
-	lease    leaseClient
+	lease    voterView
 	peers    recordSyncer
 	pools    *pool.Manager
 	journal  *events.Journal

@@ -35,9 +35,15 @@ func request(ctx context.Context, g *Guest, kind operation.Kind) <-chan error {
 	return answer
 }
 
+// protectedByVoters stands in for the lease core, which runs outside the bubble.
+type protectedByVoters struct{}
+
+func (protectedByVoters) isWantedByVoters() bool { return true }
+
 // inBubble runs a test with an idle guest and a fake clock.
 func inBubble(t *testing.T, test func(*testing.T, *Guest)) {
 	g := newIdleGuest(t)
+	g.Operations.lease = protectedByVoters{}
 	synctest.Test(t, func(t *testing.T) {
 		g.WakeWaiters() // replaces the channel that waiters block on with one of the bubble
 		test(t, g)

@@ -135,7 +135,7 @@ func (pw *Power) OrderStop(ctx context.Context) (warnings []string, _ error) {
 
 // EarlierStopWarnings repeats the warning of OrderStop for as long as a failover may undo that stop.
 func (pw *Power) EarlierStopWarnings() []string {
-	if !pw.guest.IsOwner() || !pw.lease.mayFailOver() {
+	if !pw.guest.IsOwner() || !mayFailOver(pw.guest, pw.lease) {
 		return nil
 	}
 	return pw.failoverWarning()
