@@ -74,7 +74,10 @@ func runUntilKilled(t *testing.T, dir string) {
 	}
 	cfg := configIn(t, dir)
 	runScenario(t, withCrashInjector(cfg, &crashInjector{at: at, kill: true}), newSource(t, 1, 3, cfg.Disks.(testDisks)), func(n uint64) {
-		if err := os.WriteFile(filepath.Join(dir, "acked"), strconv.AppendUint(nil, n, 10), 0o600); err != nil {
+		// The replica applies pages after its acknowledgement, so the kill can interrupt this write.
+		next := filepath.Join(dir, "acked.next")
+		err := errors.Join(os.WriteFile(next, strconv.AppendUint(nil, n, 10), 0o600), os.Rename(next, filepath.Join(dir, "acked")))
+		if err != nil {
 			t.Fatal(err)
 		}
 	})
