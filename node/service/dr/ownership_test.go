@@ -1,7 +1,9 @@
 package dr_test
 
 import (
+	"errors"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -148,4 +150,24 @@ func TestSecondSiteFetchesAndReturnsTheGuest(t *testing.T) {
 		s.Must(err)
 		s.WantExecution(s.id, vmtest.Execution{Host: "a", Boot: 3})
 	})
+}
+
+func TestFailedStartAfterAFailbackIsNotSaidToBeRetried(t *testing.T) {
+	for range 5 { // the failure races with the end of the takeover
+		withSites(t, func(t *testing.T, s sites) {
+			_, err := s.A.DR().Move(t.Context(), "till", api.DRMoveOptions{}, agenttest.IgnoreProgress)
+			s.Must(err)
+			time.Sleep(time.Minute)
+
+			s.A.QEMU.OnLaunch = func() error { return errors.New("QEMU is broken") }
+			_, err = s.A.DR().Move(t.Context(), "till", api.DRMoveOptions{Here: true}, agenttest.IgnoreProgress)
+			if err == nil {
+				t.Fatal("the move has succeeded")
+			}
+			hint := api.AsError(err).Hint
+			if !strings.Contains(hint, "vmctl vm start till") || strings.Contains(hint, "keeps trying") {
+				t.Errorf("the hint of %q is %q", err, hint)
+			}
+		})
+	}
 }

@@ -212,23 +212,15 @@ func (w *worker) claimByForce(ctx context.Context, began time.Time, o api.DRProm
 
 // awaitTakeover waits until the holder of a tenure, which may be either site, has started the guest.
 func (w *worker) awaitTakeover(ctx context.Context, tenure offsite.Tenure) error {
-	const keepsTrying = " vmctl keeps trying; `vmctl dr status` shows how far it is."
 	return w.until(ctx, func(st standing, now workerState) (bool, error) {
-		isDone := st.claim.Stage == offsite.Held || st.progress != nil && st.progress.Arrived == tenure.Generation
-		var failure *api.Error
 		switch id := takeoverID(tenure); {
 		case !st.claim.Tenure.Is(tenure):
 			return true, api.Errorf(api.Conflict, "generation %d of %s has begun meanwhile", st.claim.Tenure.Generation, st.name())
 		case now.declined == id:
-			failure = now.reason
+			return true, now.reason
 		case now.theirs.Declined == id && now.theirs.Reason != nil:
-			failure = api.AsError(fromSite(st.claim.Site, offsite.Refusal{Reason: now.theirs.Reason}))
-		default:
-			return isDone, nil
+			return true, fromSite(st.claim.Site, offsite.Refusal{Reason: now.theirs.Reason})
 		}
-		if isDone {
-			return true, failure
-		}
-		return true, api.Errorf(failure.Code, "%s", failure.Message).WithHint("%s", strings.TrimSpace(failure.Hint+keepsTrying))
+		return st.claim.Stage == offsite.Held || (st.progress != nil && st.progress.Arrived == tenure.Generation), nil
 	})
 }

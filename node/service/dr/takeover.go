@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"vmctl/node/api"
@@ -47,7 +48,7 @@ func (w *worker) followClaim(ctx context.Context) {
 			if err = w.takeOver(ctx, st); errors.Is(err, errPointAwaited) {
 				return false, nil
 			} else if err != nil && ctx.Err() == nil {
-				w.decline(takeoverID(st.claim.Tenure), service.Prefixed("take "+st.name()+" over", err))
+				w.decline(takeoverID(st.claim.Tenure), withRetryHint(service.Prefixed("take "+st.name()+" over", err)))
 			}
 		case !st.claim.IsOwn && st.claim.Stage == offsite.Known:
 			if err = w.release(ctx, st); errors.Is(err, errLeaseAwaited) {
@@ -84,6 +85,13 @@ func takeoverID(tenure offsite.Tenure) string { return fmt.Sprint("generation ",
 
 func (w *worker) decline(id string, reason error) {
 	w.update(func(now *workerState) { now.declined, now.reason = id, api.AsError(reason) })
+}
+
+// withRetryHint is for a takeover that followClaim repeats. It does not repeat one whose guest merely fails to start.
+func withRetryHint(err error) error {
+	failure := api.AsError(err)
+	hint := strings.TrimSpace(failure.Hint + " vmctl keeps trying; `vmctl dr status` shows how far it is.")
+	return api.Errorf(failure.Code, "%s", failure.Message).WithHint("%s", hint)
 }
 
 // amend stores a change of a tenure's claim, unless another generation has begun meanwhile.
