@@ -23,6 +23,9 @@ import (
 // recoveryTimeout is the time after the last fault within which the cluster must be healthy again.
 const recoveryTimeout = 60 * time.Second
 
+// uplinkRecoveryTimeout applies after a cut uplink, because a host attracts no guest for a minute after its uplink has returned.
+const uplinkRecoveryTimeout = 90 * time.Second
+
 // heal ends all faults that are still active.
 func (c *chaos) heal() {
 	ctx := c.t.Context()
@@ -37,13 +40,10 @@ func (c *chaos) heal() {
 func (c *chaos) check() {
 	ctx := c.t.Context()
 	healed := time.Now()
-	isHealthy := func() error { return c.checkHealthy(ctx, healed) }
-	err := lab.Eventually(ctx, recoveryTimeout, isHealthy)
-	if err != nil && strings.Contains(err.Error(), "has had its uplink again") { // a host attracts no guest for a minute after that
-		err = lab.Eventually(ctx, recoveryTimeout/2, isHealthy)
-	}
+	timeout := c.timeToRecover()
+	err := lab.Eventually(ctx, timeout, func() error { return c.checkHealthy(ctx, healed) })
 	if err != nil {
-		c.violationf("not well %v after the last fault: %v", recoveryTimeout, err)
+		c.violationf("not well %v after the last fault: %v", timeout, err)
 	} else {
 		c.logf("well again %.1f s after the last fault", time.Since(healed).Seconds())
 		c.verifyRunningDisk()
@@ -63,6 +63,16 @@ func (c *chaos) check() {
 			}
 		}
 	}
+}
+
+// timeToRecover returns how long the cluster may take to become healthy after the last batch of faults.
+func (c *chaos) timeToRecover() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.batchKinds["uplink-cut"] {
+		return uplinkRecoveryTimeout
+	}
+	return recoveryTimeout
 }
 
 // verifyRunningDisk verifies a point-in-time copy of the guest's disk on the host that runs the
@@ -331,6 +341,7 @@ var optionalFiles = []string{
 	"s/guests/UUID/exit.json.new",              // left by a guard killed while writing it; the next guard replaces it
 	"s/guests/UUID/guest.json",                 // written every few seconds, so the baseline may predate it
 	"r/g/UUID8/guard.sock.lock",                // a lock file is never removed, as another process may be waiting on it
+	"r/g/UUID8/disk-failover",                  // the time of the last failover for a disk, which keeps the guest from bouncing between hosts
 	"/UUID-N-N.undo",                           // undo data for the previous checkpoint, retained if few pages changed
 	"/UUID-N-N.record", "/UUID-N-N.record.new", // the commit record of a delta
 	// These files remain on a host after the guest has resumed from its replica there. The host
