@@ -190,8 +190,10 @@ func TestPauses(t *testing.T) {
 					g.lose(k, test.pausedPerSecond)
 					g.change(func() { worst = max(worst, g.behind) })
 				}
-				if worst > test.worstLag || g.setCalls > test.steps {
-					t.Errorf("%v behind at worst, set %d times", worst, g.setCalls)
+				var setCalls int
+				g.change(func() { setCalls = g.setCalls }) // the syncer sets the clock once more below
+				if worst > test.worstLag || setCalls > test.steps {
+					t.Errorf("%v behind at worst, set %d times", worst, setCalls)
 				}
 
 				advance(maxCorrectionDelay + pollInterval)
