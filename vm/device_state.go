@@ -231,5 +231,8 @@ func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex,
 	if mayLoseVLANFilter(m.Spec()) {
 		state = withoutVLANFilters(state)
 	}
+	if m.HasHostUSB() {
+		state = withIdleUSBInterrupters(state)
+	}
 	return withWriteCacheModes(state), a, nil
 }
