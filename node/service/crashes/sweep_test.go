@@ -35,6 +35,7 @@ var formerFailures = []string{
 	"2/unprotect/dead,a:send:ha.Heartbeat@b:1",
 	"2/unprotect/isolate,a:send:cluster.SyncMessage@b:1",
 	"3/create/cut-all,a:committed:lease.Driver.persist:1",
+	"3/dr-failback/isolate,a:send:ha.Heartbeat@b:1",
 	"3/instant-restore/cut,a:commit:lease.Driver.persist:2",
 	"3/kill/isolate,a:send:ha.Heartbeat@b:1",
 	"3/remove/isolate,a:send:ha.Heartbeat@c:1",

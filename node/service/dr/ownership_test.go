@@ -171,3 +171,42 @@ func TestFailedStartAfterAFailbackIsNotSaidToBeRetried(t *testing.T) {
 		})
 	}
 }
+
+// TestFailbackOutlastsTheReturnOfTheFormerGuest cuts a host off while it removes the former guest, so that its partner takes
+// that guest over, with disks that lack all writes of the second site.
+func TestFailbackOutlastsTheReturnOfTheFormerGuest(t *testing.T) {
+	agenttest.WithSite(t, 3, func(t *testing.T, s *agenttest.Site) {
+		s.AddSecondSite()
+		id := s.A.MustRun(agenttest.Spec("till", specs.ProtectRestart))
+		_, err := s.A.DR().Enable(t.Context(), "till", api.DREnableOptions{})
+		s.Must(err)
+		time.Sleep(10 * time.Second)
+		_, err = s.A.DR().Move(t.Context(), "till", api.DRMoveOptions{}, agenttest.IgnoreProgress)
+		s.Must(err)
+		time.Sleep(10 * time.Second)
+		former := s.A.Guests.Get(id).State().Record().Created
+
+		isCut := false
+		s.OnStep(func(step agenttest.Step) *agenttest.Fault {
+			if isCut || step.Host != "a" || !strings.Contains(step.Subject, "lease.Driver.persist") {
+				return nil
+			}
+			isCut = true
+			time.AfterFunc(5*time.Second, s.Heal)
+			return &agenttest.Fault{Kind: agenttest.Isolation, Hosts: []string{"a"}}
+		})
+		_, _ = s.A.DR().Move(t.Context(), "till", api.DRMoveOptions{Here: true}, agenttest.IgnoreProgress) // vmctl keeps trying
+		time.Sleep(2 * time.Minute)
+
+		if !strings.Contains(s.Log(), "event=guest-taken") {
+			t.Fatal("no host has taken the former guest over")
+		}
+		if created := s.A.Guests.Get(id).State().Record().Created; created.Equal(former) {
+			t.Error("the former guest counts as the one that has come back")
+		}
+		execution, isExecuting := s.QEMU.Execution(id)
+		if !isExecuting || execution.Host == hq {
+			t.Errorf("the guest does not run at its home site: %+v", execution)
+		}
+	})
+}

@@ -182,7 +182,7 @@ func (w *worker) isFresh(tenure offsite.Tenure) bool {
 	return w.promoted == tenure.Generation || time.Since(w.heard) < promotionSilence
 }
 
-// clear removes the guest of an earlier tenure, and waits until its UUID is free.
+// clear removes the guest of an earlier tenure, and waits until it cannot return. It would then pass for the new one.
 func (w *worker) clear(ctx context.Context, st standing, claim offsite.Claim) error {
 	if err := st.checkUUIDIsOurs(); err != nil {
 		return err
@@ -197,7 +197,7 @@ func (w *worker) clear(ctx context.Context, st standing, claim offsite.Claim) er
 		}
 		w.Peers.SyncAll(ctx)
 	}
-	isFree, err := w.Topology.AwaitUUIDFree(ctx, w.id)
+	isFree, err := w.Topology.AwaitFinalRemoval(ctx, w.id)
 	if err == nil && !isFree {
 		err = api.Errorf(api.Unreachable, "another node or the third vote has not yet acknowledged the removal of its former disks")
 	}

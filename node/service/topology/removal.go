@@ -1,0 +1,70 @@
+package topology
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"vmctl/ha"
+	"vmctl/ha/seat"
+	"vmctl/node/records"
+	"vmctl/store"
+	"vmctl/vm/wait"
+)
+
+// AwaitFinalRemoval is like AwaitUUIDFree, but also requires that no failover can bring a removed guest back. A grown cluster
+// frees a UUID before that, because the next guest gets another seat.
+func (s *Service) AwaitFinalRemoval(ctx context.Context, uuid string) (isFinal bool, _ error) {
+	if s.Peers.Members.IsGrown() {
+		hasEnded, err := s.awaitEndOfSeat(ctx, uuid)
+		if !hasEnded || err != nil {
+			return false, err
+		}
+	}
+	return s.AwaitUUIDFree(ctx, uuid)
+}
+
+func (s *Service) awaitEndOfSeat(ctx context.Context, uuid string) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, uuidReleaseTimeout)
+	defer cancel()
+	for {
+		hasEnded, err := s.hasSeatEnded(ctx, uuid)
+		if ctx.Err() != nil {
+			return false, nil
+		}
+		if hasEnded || err != nil {
+			return hasEnded, err
+		}
+		wait.Sleep(ctx, uuidReleaseTimeout/50)
+	}
+}
+
+// hasSeatEnded reports whether both hosts of a removed guest know of its removal. The caller must check afterwards that the
+// guest is still removed, because they may have answered with its takeover.
+func (s *Service) hasSeatEnded(ctx context.Context, uuid string) (bool, error) {
+	var row store.Row[records.Guest]
+	err := s.db.View(func(tx *store.Tx) (err error) {
+		row, err = records.Guests.Get(tx, uuid)
+		return err
+	})
+	if errors.Is(err, store.ErrNotFound) { // a tombstone stays until all nodes know of it
+		return true, nil
+	}
+	if err != nil || !row.Value.Removed {
+		return false, err
+	}
+
+	hosts := s.Peers.Names()
+	if placement := row.Value.Placement; placement != nil {
+		pair := []string{placement.Owner, placement.Partner}
+		if slices.Contains(pair, s.Node) {
+			id := seat.ID{UUID: uuid, Number: placement.Seat}
+			retired, err := s.core.Retired(ctx, []ha.GuestID{id.Guest()})
+			return slices.Contains(retired, true), err
+		}
+		hosts = slices.DeleteFunc(pair, func(host string) bool { return !s.Peers.IsMember(host) })
+	}
+
+	isUninformed := func(host string) bool { return s.Peers.SyncIfReachable(ctx, host) != nil }
+	return !slices.ContainsFunc(hosts, isUninformed), nil
+}
