@@ -197,7 +197,7 @@ func (w *worker) clear(ctx context.Context, st standing, claim offsite.Claim) er
 		}
 		w.Peers.SyncAll(ctx)
 	}
-	isFree, err := w.Topology.AwaitFinalRemoval(ctx, w.id)
+	isFree, err := w.Topology.AwaitUUIDFree(ctx, w.id)
 	if err == nil && !isFree {
 		err = api.Errorf(api.Unreachable, "another node or the third vote has not yet acknowledged the removal of its former disks")
 	}

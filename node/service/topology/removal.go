@@ -12,18 +12,8 @@ import (
 	"vmctl/vm/wait"
 )
 
-// AwaitFinalRemoval is like AwaitUUIDFree, but also requires that no failover can bring a removed guest back. A grown cluster
-// frees a UUID before that, because the next guest gets another seat.
-func (s *Service) AwaitFinalRemoval(ctx context.Context, uuid string) (isFinal bool, _ error) {
-	if s.Peers.Members.IsGrown() {
-		hasEnded, err := s.awaitEndOfSeat(ctx, uuid)
-		if !hasEnded || err != nil {
-			return false, err
-		}
-	}
-	return s.AwaitUUIDFree(ctx, uuid)
-}
-
+// awaitEndOfSeat reports whether no failover can bring a removed guest of a grown cluster back. The lease protocol does not keep
+// that guest apart from the next one with its UUID, which has another seat.
 func (s *Service) awaitEndOfSeat(ctx context.Context, uuid string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, uuidReleaseTimeout)
 	defer cancel()

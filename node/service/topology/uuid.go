@@ -34,6 +34,13 @@ func (s *Service) AwaitUUIDFree(ctx context.Context, uuid string) (free bool, er
 	if g := s.Guests.Get(uuid); g != nil && !g.State().Removed() {
 		return false, nil
 	}
+	if s.Peers.Members.IsGrown() {
+		hasEnded, err := s.awaitEndOfSeat(ctx, uuid)
+		if !hasEnded || err != nil {
+			return false, err
+		}
+	}
+
 	free, err = s.isUUIDFree(ctx, uuid)
 	ctx, cancel := context.WithTimeout(ctx, uuidReleaseTimeout)
 	defer cancel()
