@@ -148,8 +148,9 @@ func TestUpgradeHaltsWithRunningGuests(t *testing.T) {
 	}
 	b.expectRefusal("vmctl upgrade resume", "node a does not answer")
 	require(t, a.host.Boot(t.Context()))
-	b.waitUntil("a knows of its power cut", func() bool {
-		return strings.Contains(b.run("vmctl upgrade status --output json"), "the host went down")
+	b.waitUntil("a answers, and knows of its power cut", func() bool { // its halt can reach b before its first heartbeat
+		status := b.run("vmctl upgrade status --output json")
+		return strings.Contains(status, "the host went down") && !strings.Contains(status, `"silent"`)
 	})
 	b.run("vmctl upgrade resume")
 	s.await(b, "finished", "a 0.5.0", "b 0.5.0")
