@@ -123,7 +123,7 @@ PURE := ./ha ./ha/forecast ./ha/model ./ha/placement ./ha/scheduler ./ha/seat ./
 LEASED := ./node ./node/guest ./node/lease ./vm/guard ./vm/watchdog
 EMBEDDED_ETCD := ./node/registry/member
 # test-full runs these packages and the leased ones under the race detector. unit-race runs the rest under it.
-RACED := ./ha/wire ./migrate/postcopy ./node/cluster ./node/state ./node/transport ./node/vote ./node/replication \
+RACED := ./ha/wire ./migrate/postcopy ./node/cluster ./node/state ./node/transport ./node/vote ./node/replication ./store/bubbletest \
   $(addprefix ./node/replication/,mirror checkpoint replica) $(addprefix ./node/service/,guests membership migration topology)
 # Packages whose tests run the built binary or the lab; the race detector would see nothing of them.
 E2E := ./node/e2e/... ./packaging/lab/... ./packaging/testguest

@@ -134,6 +134,20 @@ func TestNoTestSkips(t *testing.T) {
 	}
 }
 
+// TestBubblesAreSafeUnderRace forbids direct calls of synctest.Test, which can crash the race detector.
+func TestBubblesAreSafeUnderRace(t *testing.T) {
+	direct := regexp.MustCompile(`\bsynctest\.Test\(`)
+	for _, path := range goFiles(t) {
+		data, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if direct.Match(data) && path != "store/bubbletest/bubbletest.go" {
+			t.Errorf("%s calls synctest.Test, which can crash the race detector: call bubbletest.Test", path)
+		}
+	}
+}
+
 // TestNoSilentSkips forbids the ways to skip a test without t.Skip.
 func TestNoSilentSkips(t *testing.T) {
 	files := token.NewFileSet()

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"vmctl/store/bubbletest"
 	"vmctl/vm/wait"
 )
 
@@ -22,7 +22,7 @@ func scenario(t *testing.T, name string, test func(*testing.T, *fake), kinds ...
 	t.Helper()
 	for _, kind := range kinds {
 		t.Run(string(kind)+"/"+name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { test(t, newFake(t, kind)) })
+			bubbletest.Test(t, func(t *testing.T) { test(t, newFake(t, kind)) })
 		})
 	}
 }

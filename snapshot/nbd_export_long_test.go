@@ -9,13 +9,13 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
 	"vmctl/snapshot/repository"
+	"vmctl/store/bubbletest"
 )
 
 // TestReadsFromABucket checks concurrent random reads of a disk in an encrypted S3 repository.
@@ -67,7 +67,7 @@ func TestReadsFromABucket(t *testing.T) {
 func TestReadAfterLongOutage(t *testing.T) {
 	l := &exportFixture{t: t, storeDir: filepath.Join(t.TempDir(), "place")}
 	l.createSnapshot()
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		ctx, end := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer end()
 		tries := 0

@@ -12,10 +12,10 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/snapshot/repository"
+	"vmctl/store/bubbletest"
 	"vmctl/store/needtest"
 	"vmctl/store/seedtest"
 	"vmctl/store/sparse"
@@ -187,7 +187,7 @@ func runFromSnapshot(t *testing.T, setBacking func(image, socket string) error) 
 func TestReadsWaitForBackend(t *testing.T) {
 	l := &exportFixture{t: t, storeDir: filepath.Join(t.TempDir(), "place")}
 	l.createSnapshot()
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())
 		began, outage := time.Now(), 3*time.Second
 		var reports []string

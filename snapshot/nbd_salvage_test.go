@@ -3,13 +3,13 @@ package snapshot
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 
 	"vmctl/snapshot/repository"
+	"vmctl/store/bubbletest"
 )
 
 func TestCopyIsFoundWhileTheOriginalHangs(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		export := &InstantRestoreDisk{
 			OpenStore: func(ctx context.Context) (*Store, error) {
 				<-ctx.Done()

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"vmctl/store/bubbletest"
 	"vmctl/vm/qmp"
 )
 
@@ -45,7 +46,7 @@ func beginAttachedRead(t *testing.T, m *Machine, delay time.Duration) <-chan err
 }
 
 func TestDrainEndsAHangingRead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		err := <-beginAttachedRead(t, &Machine{monitor: drainingMonitor{isDraining: true}}, time.Hour)
 		if !errors.Is(err, ErrReadBlocksGuest) || time.Since(began) > time.Second {
@@ -55,7 +56,7 @@ func TestDrainEndsAHangingRead(t *testing.T) {
 }
 
 func TestSlowReadIsAnsweredInThePause(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		m := &Machine{monitor: drainingMonitor{}}
 		slow := beginAttachedRead(t, m, time.Second)
 		hanging := beginAttachedRead(t, m, time.Hour)
@@ -74,7 +75,7 @@ func TestSlowReadIsAnsweredInThePause(t *testing.T) {
 }
 
 func TestReadIsAnsweredIfThePauseDoesNotCome(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		m := &Machine{monitor: drainingMonitor{}}
 		reply := beginAttachedRead(t, m, time.Second)
 		m.SettleAttachedReads(t.Context(), time.Minute)
@@ -87,7 +88,7 @@ func TestReadIsAnsweredIfThePauseDoesNotCome(t *testing.T) {
 }
 
 func TestReadIsAnsweredIfTheDrainPrecedesTheStopEvent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		m := &Machine{monitor: drainingMonitor{isDraining: true}}
 		reply := beginAttachedRead(t, m, time.Millisecond)
 		m.SettleAttachedReads(t.Context(), time.Minute)

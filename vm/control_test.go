@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"vmctl/store/bubbletest"
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp"
 	"vmctl/vm/specs"
@@ -121,7 +122,7 @@ func TestShutdownIsBounded(t *testing.T) {
 		"everything is broken": {func(s *scriptedQEMU) { s.hung, s.guardHung = true, true }, ShutdownKilled, 30*time.Second + guardTimeout},
 	}
 	for name, test := range tests {
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			s, g := newScriptedQEMU(t)
 			test.set(s)
 			begin := time.Now()
@@ -141,7 +142,7 @@ func TestShutdownIsBounded(t *testing.T) {
 }
 
 func TestShutdownPressesAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		s, g := newScriptedQEMU(t)
 		s.ignoresPowerButton = true
 		if _, err := g.Shutdown(t.Context(), 12*time.Second); err != nil {
@@ -161,7 +162,7 @@ func TestShutdownPressesAgain(t *testing.T) {
 }
 
 func TestShutdownCancelled(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		s, g := newScriptedQEMU(t)
 		s.ignoresPowerButton = true
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
@@ -179,7 +180,7 @@ func TestShutdownCancelled(t *testing.T) {
 }
 
 func TestShortPausesAreNotReported(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		s, g := newScriptedQEMU(t)
 		events, cancel := g.Events()
 		defer cancel()
@@ -217,7 +218,7 @@ func TestShortPausesAreNotReported(t *testing.T) {
 }
 
 func TestMonitorLost(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		s, g := newScriptedQEMU(t)
 		events, cancel := g.Events()
 		defer cancel()
@@ -229,7 +230,7 @@ func TestMonitorLost(t *testing.T) {
 		g.Close()
 		g.Close()
 	})
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		s, g := newScriptedQEMU(t)
 		events, cancel := g.Events()
 		defer cancel()
@@ -246,7 +247,7 @@ func TestMonitorLost(t *testing.T) {
 
 // TestHungMonitor checks that the error from a hung QEMU tells the user how to kill the guest.
 func TestHungMonitor(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		s, g := newScriptedQEMU(t)
 		s.hung = true
 		if err := g.Reset(t.Context()); err == nil || !strings.Contains(err.Error(), "`vmctl vm kill "+g.Spec().Name+"`") {
@@ -260,7 +261,7 @@ func TestHungMonitor(t *testing.T) {
 }
 
 func TestExclusive(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		s, g := newScriptedQEMU(t)
 		paused := make(chan error, 1)
 		err := g.WithRunStateLock(t.Context(), func(context.Context) error {
@@ -297,7 +298,7 @@ func (s *scriptedQEMU) Status(context.Context) (guard.Status, error) {
 
 // TestPauseWaitsForTheGuard pauses a guest whose previous agent died during a checkpoint. The guard's `cont` would undo the pause.
 func TestPauseWaitsForTheGuard(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		s, g := newScriptedQEMU(t)
 		s.guardResumesUntil = time.Now().Add(time.Second)
 		if err := g.Pause(t.Context()); err != nil || time.Now().Before(s.guardResumesUntil) {
@@ -332,7 +333,7 @@ func (m fakeRunStateLock) WithRunStateLock(ctx context.Context, do func(context.
 }
 
 func TestKeysWaitForThePause(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		ours, qemu := net.Pipe()
 		defer ours.Close()
 		m, read, written := make(fakeRunStateLock, 1), make(chan string, 1), make(chan error, 1)

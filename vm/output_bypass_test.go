@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 // slowPort is a framePort whose writes wait for the test.
@@ -25,7 +27,7 @@ func (p *slowPort) write(net.Buffers) error {
 }
 
 func TestBypassFollowsTheReleasedFrames(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		port := &slowPort{mayWrite: make(chan struct{})}
 		c, err := newNICBuffer(port, new(delayWindow), make(chan time.Time, 1))
 		must(t, err)

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/ha/wire"
+	"vmctl/store/bubbletest"
 )
 
 // fakeGuest is a GuestMemory whose page faults the test injects.
@@ -252,7 +253,7 @@ func TestClose(t *testing.T) {
 func TestRateLimit(t *testing.T) {
 	const size, rate = 8 << 20, 1 << 20
 	file, _ := memoryFile(t, size)
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		defer client.Close()
 		var sent atomic.Int64
@@ -276,7 +277,7 @@ func TestRateLimit(t *testing.T) {
 func TestStreamStaysOpenWhileDevicesLoad(t *testing.T) {
 	const size, zeroPage = 8 * pageSize, 5 * pageSize
 	file, _ := memoryFile(t, size)
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var servers sync.WaitGroup
 		defer servers.Wait()
 		dial := func(ctx context.Context) (*wire.Conn, error) {

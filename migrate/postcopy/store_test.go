@@ -5,8 +5,9 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 // TestStore checks the life cycle of a memory file, and that uncommitted memory cannot be opened as
@@ -98,7 +99,7 @@ func TestOpenDuringCommit(t *testing.T) {
 // TestWallClockStepKeepsMemory steps the wall clock forward. Sleeping in a synctest bubble does that, because
 // the kernel's monotonic clock stays where it is.
 func TestWallClockStepKeepsMemory(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		const guest, token = "a", "0123456789abcdef"
 		s := SourceRAMFileStore{t.TempDir()}
 		memory := filepath.Join(s.Dir, "a.ram")

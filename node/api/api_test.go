@@ -18,6 +18,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"vmctl/store/bubbletest"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait/waittest"
 )
@@ -301,7 +302,7 @@ func withForce(c *Client) *Client {
 func errOnly(_ any, err error) error { return err }
 
 func TestChangesWaitForAdoption(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		adopted := make(chan struct{})
 		handler := (&Backend{Adopted: adopted, Log: slog.New(slog.DiscardHandler)}).Handler()
 		answered := make(chan string, 2)

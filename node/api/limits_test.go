@@ -14,9 +14,9 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 
 	"vmctl/node/throttle"
+	"vmctl/store/bubbletest"
 )
 
 // handlerTransport is an http.RoundTripper that calls a handler directly.
@@ -29,7 +29,7 @@ func (serve handlerTransport) RoundTrip(r *http.Request) (*http.Response, error)
 }
 
 func TestClientRetriesWhenOverloaded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		refusals := []error{throttle.ErrClientLimit, throttle.ErrOverloaded}
 		client := newClient("agent", handlerTransport(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/v1" {

@@ -11,8 +11,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 
+	"vmctl/store/bubbletest"
 	"vmctl/vm/logfile"
 )
 
@@ -30,7 +30,7 @@ func (s suspendedClient) Write(p []byte) (int, error) {
 // TestSuspendedClient checks that the work finishes while the client is not reading, and that the
 // client then receives the newest lines and the result.
 func TestSuspendedClient(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		client := suspendedClient{httptest.NewRecorder(), make(chan struct{})}
 		streamProgress(nil, client, new(http.Request), func(onProgress func(int)) (int, error) {
 			for n := range 1000 {

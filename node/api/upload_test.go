@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 type discardingUploader struct{}
@@ -33,7 +35,7 @@ func TestStalledUploadEnds(t *testing.T) {
 	routes := Routes()
 	route := routes[slices.IndexFunc(routes, func(r Route) bool { return r.Pattern == "PUT "+uploadPath })]
 	for cancelled, want := range map[bool]time.Duration{false: uploadIdleTimeout, true: 0} {
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			b := &Backend{Uploader: discardingUploader{}, Jobs: &JobList{}, Log: slog.New(slog.DiscardHandler)}
 			server, client := net.Pipe()
 			w, done := connRecorder{httptest.NewRecorder(), server}, make(chan struct{})

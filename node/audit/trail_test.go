@@ -12,12 +12,12 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"unicode"
 
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/api"
+	"vmctl/store/bubbletest"
 	"vmctl/vm/specs"
 )
 
@@ -168,7 +168,7 @@ func TestClientCannotNameItself(t *testing.T) {
 // TestFlood checks that refusals are rate-limited and counted, and that a flood hides neither a
 // change nor another user's refusal.
 func TestFlood(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		trail, j := newTrail()
 		const calls = 1000
 		refusing := trail.AuditForwardedCalls("b", respondWith(404, `{"error": {"code": "not_found", "message": "no such guest"}}`))

@@ -11,12 +11,13 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/store/bubbletest"
 )
 
 // TestEventsOfBothNodes checks that the two event logs are merged by time, and that the events of
 // an unreachable peer are delivered exactly once when the peer returns.
 func TestEventsOfBothNodes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		event := func(node string, sequence uint64, second int) api.Event {
 			return api.Event{Node: node, Sequence: sequence, Time: api.Time{Time: began.Add(time.Duration(second) * time.Second)}}

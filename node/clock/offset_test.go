@@ -3,14 +3,15 @@ package clock
 import (
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 // TestHostAhead checks that a host whose clock is ahead, from the start or after a step, adds only
 // the lost time to the guest's clock.
 func TestHostAhead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := &fakeGuest{behind: time.Hour}
 		k := g.startSyncer(t, false)
 		for _, ahead := range []time.Duration{time.Hour, 25 * time.Hour} {
@@ -37,7 +38,7 @@ func TestHostAhead(t *testing.T) {
 }
 
 func TestFailoverToHostAhead(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		const downtime = 3 * time.Second
 		g := &fakeGuest{behind: time.Hour + downtime, downtime: downtime}
 		g.startSyncer(t, true)

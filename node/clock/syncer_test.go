@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"vmctl/store/bubbletest"
 	"vmctl/vm/qga"
 )
 
@@ -110,7 +111,7 @@ func (g *fakeGuest) startSyncer(t *testing.T, resumed bool) *GuestClockSyncer {
 }
 
 func TestResumed(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := &fakeGuest{behind: 3 * time.Second}
 		k := g.startSyncer(t, true)
 		advance(time.Second)
@@ -126,7 +127,7 @@ func TestResumed(t *testing.T) {
 // TestAgentFailsAfterSet checks that a correction is reported once the guest agent answers again,
 // if the agent stopped answering right after it set the clock.
 func TestAgentFailsAfterSet(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := &fakeGuest{behind: 3 * time.Second, diesAfterSet: true}
 		g.startSyncer(t, true)
 		advance(4 * time.Second)
@@ -151,7 +152,7 @@ func TestOnlyForward(t *testing.T) {
 		"another time, nothing lost": {time.Hour, 0, false}, "hardly behind": {minStep, time.Second, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				g := &fakeGuest{behind: test.behind}
 				k := g.startSyncer(t, test.resumed)
 				if test.lost > 0 {
@@ -180,7 +181,7 @@ func TestPauses(t *testing.T) {
 		"hardly paused": {100 * time.Microsecond, maxLag, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				g := &fakeGuest{}
 				k := g.startSyncer(t, false)
 
@@ -211,7 +212,7 @@ func TestPauses(t *testing.T) {
 func TestRefusalIsASignOfLife(t *testing.T) {
 	for name, g := range map[string]*fakeGuest{"no hwclock": {ignoresSet: true}, "blocked commands": {refusesAll: true}} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				k := g.startSyncer(t, false)
 				g.lose(k, 3*time.Second)
 
@@ -231,7 +232,7 @@ func TestRefusalIsASignOfLife(t *testing.T) {
 }
 
 func TestLagOfAnEarlierSyncer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		paused := &fakeGuest{behind: 20 * time.Second, inherited: MaxUncorrectedLag}
 		paused.startSyncer(t, false)
 		onWrongHost := &fakeGuest{behind: time.Hour, inherited: MaxUncorrectedLag}
@@ -247,7 +248,7 @@ func TestLagOfAnEarlierSyncer(t *testing.T) {
 // TestAgentUnreachable checks that a late clock is reported once, and is set when the guest agent
 // appears.
 func TestAgentUnreachable(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := &fakeGuest{silent: true, behind: 2 * time.Second}
 		k := g.startSyncer(t, true)
 		advance(10 * time.Minute)
@@ -268,7 +269,7 @@ func TestAgentUnreachable(t *testing.T) {
 // TestNoAgentNothingLost checks that a guest without a guest agent is reported only after it has
 // lost minReportedLag.
 func TestNoAgentNothingLost(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := &fakeGuest{silent: true}
 		k := g.startSyncer(t, false)
 		k.RecordGuestPause(minReportedLag - time.Millisecond)
@@ -287,7 +288,7 @@ func TestNoAgentNothingLost(t *testing.T) {
 // TestSetIsJudgedByReadback checks that the clock's value, not the guest agent's reply, decides
 // whether a correction succeeded.
 func TestSetIsJudgedByReadback(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		erroring := &fakeGuest{behind: 5 * time.Second, errsOnSet: true}
 		erroring.startSyncer(t, true)
 		ignoring := &fakeGuest{behind: 5 * time.Second, ignoresSet: true}
@@ -305,7 +306,7 @@ func TestSetIsJudgedByReadback(t *testing.T) {
 // TestPausedGuest checks that a paused guest is not queried, and that its clock is set when it
 // continues.
 func TestPausedGuest(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := &fakeGuest{stopped: true}
 		k := g.startSyncer(t, true)
 		advance(time.Hour)
@@ -331,7 +332,7 @@ func advance(d time.Duration) {
 // reconnects right afterwards. A call to a GuestClockSyncer that is not running ends with its
 // context.
 func TestWithAgent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := &fakeGuest{}
 		k := g.startSyncer(t, false)
 		advance(5 * time.Second)
@@ -360,7 +361,7 @@ func TestWithAgent(t *testing.T) {
 
 // TestBootingGuestIsNotReported checks that nobody is told to install a guest agent that has yet to start.
 func TestBootingGuestIsNotReported(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := &fakeGuest{silent: true}
 		k := g.startSyncer(t, false)
 		g.lose(k, 2*minReportedLag)

@@ -8,12 +8,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/transport"
+	"vmctl/store/bubbletest"
 )
 
 // scriptedProbes plays one character per round:
@@ -71,7 +71,7 @@ func TestKernelSilence(t *testing.T) {
 		"it has never answered":      {"........", nil},
 		"it stays away":              {"a" + strings.Repeat(".", 300), append(untilGivenUp, 0)},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			var got []int
 			prober := KernelProber{OnSilence: func(d time.Duration) { got = append(got, int(d.Milliseconds())) }, OnAnswering: func(bool) {}}

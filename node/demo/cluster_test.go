@@ -3,12 +3,13 @@ package demo
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 func TestAwaitOutlastsASuspension(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		c := &Cluster{A: &Host{workspace: &workspace{}}, B: &Host{workspace: &workspace{}}, Witness: &Host{}}
 		continued := time.Now().Add(time.Hour)
 		err := c.await(t.Context(), "the failover", stepTimeout, func(ctx context.Context) error {

@@ -11,6 +11,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/events/eventstest"
+	"vmctl/store/bubbletest"
 )
 
 // TestAlarms checks that raising and clearing an alarm each notify once, and that a restarted agent
@@ -51,7 +52,7 @@ func TestAlarms(t *testing.T) {
 	}
 	next.Alarms.RaiseOrClear("late", "web", true, "still")
 	next.WantAlarmsAndNotifications(t, "it lasts", []string{"ended", "web/late"}, nil)
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		emptyStatus := func(context.Context) (ha.LeaseCoreStatus, error) { return ha.LeaseCoreStatus{}, nil }
 		go next.Alarms.ClearStaleAfterAgentRestart(t.Context(), emptyStatus, func(id ha.GuestID) string { return string(id) })
 		time.Sleep(29 * time.Second)
@@ -80,7 +81,7 @@ func TestResolvedAlarmsClearImmediately(t *testing.T) {
 	}
 	before.Journal.Flush()
 	next := eventstest.NewFixture(t, db)
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var core atomic.Pointer[ha.LeaseCoreStatus]
 		core.Store(&ha.LeaseCoreStatus{Self: "a", Now: 5})
 		status := func(context.Context) (ha.LeaseCoreStatus, error) { return *core.Load(), nil }
@@ -110,7 +111,7 @@ func TestInheritedAlarmEndsDespiteARename(t *testing.T) {
 	next := eventstest.NewFixture(t, db)
 	next.Alarms.RaiseOrClear("current", "web", true, "web is late")
 	next.Alarms.RenameGuest("web", "shop")
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		emptyStatus := func(context.Context) (ha.LeaseCoreStatus, error) { return ha.LeaseCoreStatus{}, nil }
 		next.Alarms.ClearStaleAfterAgentRestart(t.Context(), emptyStatus, nil)
 	})

@@ -18,6 +18,7 @@ import (
 
 	"vmctl/node/model"
 	"vmctl/store"
+	"vmctl/store/bubbletest"
 )
 
 // agentRun holds the event components of one run of an agent.
@@ -232,7 +233,7 @@ func TestCursorWritesAreRateLimited(t *testing.T) {
 		_ = db.View(func(tx *store.Tx) (err error) { row, err = cursorTable.Get(tx, store.SingletonKey); return err })
 		return row.Revision
 	}
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		j := NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {})
 		var mu sync.Mutex
 		ended := 0

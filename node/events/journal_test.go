@@ -6,17 +6,17 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/model"
 	"vmctl/store"
+	"vmctl/store/bubbletest"
 )
 
 // TestRecordThrottled checks that a frequent event is recorded once per interval and guest, and
 // that the skipped occurrences are counted.
 func TestRecordThrottled(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		notified := 0
 		j := NewJournal(nil, "a", slog.New(slog.DiscardHandler), func(Event) { notified++ })
 		for range 1000 {

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 var discardLog = slog.New(slog.DiscardHandler)
@@ -91,7 +93,7 @@ func startNotifier(t *testing.T, senders ...sender) *Notifier {
 }
 
 func TestRepeats(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		f := &fakeSender{}
 		n := startNotifier(t, f)
 		notify := func(kind, vm, message string, state AlarmState) {
@@ -145,7 +147,7 @@ func TestRepeats(t *testing.T) {
 }
 
 func TestBackOff(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		f := &fakeSender{answer: func(attempt int, _ NotificationPayload) error {
 			switch {
 			case attempt == 10:
@@ -185,7 +187,7 @@ func TestBackOff(t *testing.T) {
 }
 
 func TestRefused(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		f := &fakeSender{answer: func(_ int, d NotificationPayload) error {
 			if d.Kind == "bad" {
 				return fmt.Errorf("%w: 400", errRefused)
@@ -207,7 +209,7 @@ func TestRefused(t *testing.T) {
 // must learn how many events it lost, and must still receive both the raising and the clearing of
 // an alarm.
 func TestOverflow(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		down := true
 		f := &fakeSender{answer: func(int, NotificationPayload) error {
 			if down {
@@ -291,7 +293,7 @@ func TestAlarmsInAFullQueue(t *testing.T) {
 // TestNeverBlocks checks that Notify never waits for a target, and that Run returns on cancellation
 // even if targets hang.
 func TestNeverBlocks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		failing := &fakeSender{answer: func(int, NotificationPayload) error { return errors.New("away") }}
 		n := newNotifierWithSenders([]sender{&fakeSender{hang: true}, failing}, discardLog)

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 type fixedSite string
@@ -40,7 +42,7 @@ func (m *mailAndWebhook) record(kind, guest string, state AlarmState, pause time
 }
 
 func TestDeadHostIsOneMail(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		m := startMailAndWebhook(t)
 		m.record("unprotected", "early", AlarmOn, 3*time.Second)
 		m.record("peer-lost", "", AlarmOn, 0)
@@ -76,7 +78,7 @@ func TestDeadHostIsOneMail(t *testing.T) {
 }
 
 func TestMailWithoutOutageIsNotSummedUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		m := startMailAndWebhook(t)
 		m.record("drive-failing", "", AlarmOn, 0)
 		if got := m.mail.summary(); got != "drive-failingon" {
@@ -92,7 +94,7 @@ func TestMailWithoutOutageIsNotSummedUp(t *testing.T) {
 }
 
 func TestStoppingAgentSendsItsDigests(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		m := startMailAndWebhook(t)
 		for _, state := range []AlarmState{AlarmOn, AlarmOff} {
 			m.record("peer-lost", "", state, 0)
@@ -109,7 +111,7 @@ func TestStoppingAgentSendsItsDigests(t *testing.T) {
 }
 
 func TestEndlessEventsDoNotHoldADigestBack(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		m := startMailAndWebhook(t)
 		m.record("peer-lost", "", AlarmOn, 0)
 		for i := range int(digestMax / time.Second) {
@@ -133,7 +135,7 @@ func TestDigestIsNamedAfterItsWorstEvent(t *testing.T) {
 }
 
 func TestUnrelatedAlarmOvertakesGatheredMail(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		m := startMailAndWebhook(t)
 		m.record("unprotected", "web", AlarmOn, 0)
 		m.record("drive-failing", "", AlarmOn, 0)
@@ -147,7 +149,7 @@ func TestUnrelatedAlarmOvertakesGatheredMail(t *testing.T) {
 }
 
 func TestGatheringDropsNoEvent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		m := startMailAndWebhook(t)
 		m.record("peer-lost", "", AlarmOn, 0)
 		for i := range maxQueued + 10 {

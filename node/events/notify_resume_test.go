@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 // fakeJournal is an in-memory event log that outlives several runs of a notifier.
@@ -94,7 +96,7 @@ func switchableSender() (f *fakeSender, setReachable func(bool)) {
 // before new events and with the same IDs. No event up to the target's stored delivery position is
 // sent again.
 func TestResume(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var b fakeJournal
 		late, open := switchableSender()
 		prompt := &fakeSender{}
@@ -131,7 +133,7 @@ func TestResume(t *testing.T) {
 // checks that no event is lost, and that alarms are raised and cleared in the right order.
 func TestResumeAtAnyMoment(t *testing.T) {
 	for seed := range uint64(40) {
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			random, answers := rand.New(rand.NewPCG(seed, 7)), rand.New(rand.NewPCG(seed, 8)) // answers is used only by the sender
 			refused, newest := map[string]bool{}, map[string]uint64{}
 			f := &fakeSender{}
@@ -201,7 +203,7 @@ func TestResumeAtAnyMoment(t *testing.T) {
 // events, that a removed target is reported, and that a new target first receives the active
 // alarms.
 func TestResumeOtherTargets(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var b fakeJournal
 		unreachable, open := switchableSender()
 		open(false)
@@ -268,7 +270,7 @@ func TestResumeOtherTargets(t *testing.T) {
 
 // TestResumeOfAShorterLog checks that events trimmed from the log between runs count as lost.
 func TestResumeOfAShorterLog(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var b fakeJournal
 		flaky, open := switchableSender()
 		b.open(t, map[string]sender{"exec-a": flaky})
@@ -295,7 +297,7 @@ func TestResumeOfAShorterLog(t *testing.T) {
 // TestLossesAreReportedAfterRestart checks that the next run reports a loss that no delivery had
 // reported yet.
 func TestLossesAreReportedAfterRestart(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var b fakeJournal
 		bad := true
 		f := &fakeSender{answer: func(_ int, d NotificationPayload) error {
@@ -323,7 +325,7 @@ func TestLossesAreReportedAfterRestart(t *testing.T) {
 // TestResumeWithAWrongClock checks that a replayed event with a future timestamp does not suppress
 // new events.
 func TestResumeWithAWrongClock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		b := fakeJournal{cursors: []NotificationCursor{{Key: "exec-a", Kind: "exec"}}}
 		b.events = []Event{{Kind: "again", Time: time.Now().Add(24 * time.Hour), ID: "id-1", Position: 1}}
 		f := &fakeSender{}

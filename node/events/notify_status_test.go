@@ -9,10 +9,12 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 func TestStatus(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		down := true
 		f := &fakeSender{answer: func(_ int, d NotificationPayload) error {
 			switch {
@@ -45,7 +47,7 @@ func TestStatus(t *testing.T) {
 }
 
 func TestMinimumSeverity(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		f := &fakeSender{}
 		n := startNotifier(t, f)
 		n.targets[0].minRank = severityRank(NotifySeverityWarning)
@@ -66,7 +68,7 @@ func TestMinimumSeverity(t *testing.T) {
 // TestDrain checks that Drain waits for pending deliveries, but not for a failing target or beyond
 // its context.
 func TestDrain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		f, dead := &fakeSender{}, &fakeSender{answer: func(int, NotificationPayload) error { return errors.New("away") }}
 		n := startNotifier(t, f, dead)
 		for range 3 {

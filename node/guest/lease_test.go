@@ -7,6 +7,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
+	"vmctl/store/bubbletest"
 )
 
 func TestLeaseRecordFollowsTheStoredRecord(t *testing.T) {
@@ -39,7 +40,7 @@ func TestLeaseRecordFollowsTheStoredRecord(t *testing.T) {
 // TestStaleLeaseRecordIsCorrected checks that a running guest's lease record is corrected after a
 // command that could neither finish nor undo its change.
 func TestStaleLeaseRecordIsCorrected(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newTestGuest(t, "a")
 		request := func(newEvent func(uint64, ha.GuestID) ha.Event) {
 			if err := g.Lease.RequestFromLeaseCore(t.Context(), newEvent); err != nil {

@@ -12,6 +12,7 @@ import (
 	"vmctl/node/operation"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
+	"vmctl/store/bubbletest"
 	"vmctl/vm/guard"
 )
 
@@ -44,7 +45,7 @@ func (protectedByVoters) isWantedByVoters() bool { return true }
 func inBubble(t *testing.T, test func(*testing.T, *Guest)) {
 	g := newIdleGuest(t)
 	g.Operations.lease = protectedByVoters{}
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g.WakeWaiters() // replaces the channel that waiters block on with one of the bubble
 		test(t, g)
 	})

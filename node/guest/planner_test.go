@@ -22,6 +22,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
+	"vmctl/store/bubbletest"
 	"vmctl/vm/guard"
 	"vmctl/vm/specs"
 )
@@ -72,7 +73,7 @@ type plannerFixture struct {
 // withPlanner runs test in a synctest bubble. At first the peer is reachable and runs no guests.
 func withPlanner(t *testing.T, test func(*testing.T, *plannerFixture)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		f := &plannerFixture{t: t, peer: &clockedPeers{}}
 		dir, err := os.MkdirTemp("/dev/shm", "vmctl-") // fsync is free
 		f.must(err)

@@ -9,6 +9,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
+	"vmctl/store/bubbletest"
 	"vmctl/vm"
 	"vmctl/vm/guard"
 	"vmctl/vm/qmp/qmptest"
@@ -40,7 +41,7 @@ func TestPauseThatWasNotCarriedOut(t *testing.T) {
 func TestStopDuringStart(t *testing.T) {
 	for name, started := range map[string]*state.Machine{"it comes up": {}, "it fails": nil} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				g := NewManager(newTestDeps(t.TempDir())).NewGuestFromRecord("u", records.Guest{Run: true}, records.LocalState{})
 				plan := &scheduler.AttemptGuestStart{}
 				statetest.SetState(g, func(s *statetest.StateFields) { s.Plan = plan })
@@ -96,7 +97,7 @@ func (g scriptedGuard) Status(ctx context.Context) (guard.Status, error) {
 
 // TestFrozenOnlyIfTheGuardSaysSo checks that a guard that hangs neither blocks a command nor makes its guest count as frozen.
 func TestFrozenOnlyIfTheGuardSaysSo(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		for client, want := range map[scriptedGuard]bool{{}: false, {isFrozen: true}: true, {isFrozen: true, hangs: true}: false} {
 			if got := isFrozenByGuard(t.Context(), client); got != want {
 				t.Errorf("%+v: frozen: %t", client, got)

@@ -8,12 +8,12 @@ import (
 	"net"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/clock"
 	"vmctl/node/pool"
 	"vmctl/node/task"
+	"vmctl/store/bubbletest"
 )
 
 // awaitShutdownCommand plays a guest agent until it is asked to shut down.
@@ -63,7 +63,7 @@ func TestShutDownAsksTheGuestAgent(t *testing.T) {
 
 func TestStopTimeoutWithin(t *testing.T) {
 	g := newTestGuest(t, "a")
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		for left, want := range map[time.Duration]time.Duration{
 			time.Hour: time.Minute, 30 * time.Second: 25 * time.Second, 4 * time.Second: 2 * time.Second, -time.Second: 0,
 		} {

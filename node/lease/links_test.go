@@ -15,6 +15,7 @@ import (
 	"vmctl/ha"
 	"vmctl/ha/wire"
 	"vmctl/node/transport"
+	"vmctl/store/bubbletest"
 )
 
 // endpoint is one node's side of the lease connections. It records the messages and connection
@@ -76,7 +77,7 @@ func (e *endpoint) status() []bool {
 
 // inBubble runs test in a synctest bubble. All goroutines must exit once the context is canceled.
 func inBubble(t *testing.T, test func(t *testing.T, ctx context.Context)) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		test(t, ctx)

@@ -4,12 +4,12 @@ import (
 	"log/slog"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/ha"
 	"vmctl/node/records"
 	"vmctl/store"
+	"vmctl/store/bubbletest"
 	"vmctl/vm/boottime"
 )
 
@@ -40,7 +40,7 @@ func TestSilenceLimit(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			lastSeen := map[string]time.Time{"b": time.Now()}
 			d := NewDriver(db, boottime.Boot{}, slog.New(slog.DiscardHandler), func(node string) time.Time { return lastSeen[node] })
 			if _, err := d.Load("a", 1, c.grown); err != nil {

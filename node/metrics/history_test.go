@@ -9,11 +9,11 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/api"
 	"vmctl/store"
+	"vmctl/store/bubbletest"
 )
 
 // fakeMeasurer simulates two hosts and one guest that uses half a CPU.
@@ -54,7 +54,7 @@ func newTestRecorder(t *testing.T) *LoadHistoryRecorder {
 // downsampled as requested.
 func TestHistory(t *testing.T) {
 	k := newTestRecorder(t)
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		measurer := fakeMeasurer{
 			began: began,

@@ -7,13 +7,13 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"vmctl/node/api"
+	"vmctl/store/bubbletest"
 )
 
 type fakeSource struct {
@@ -139,7 +139,7 @@ func (h hangingSource) Status(ctx context.Context) (api.Status, error) { return 
 
 // Hung guests leave enough time to export the status of all guests.
 func TestHungGuestsDoNotBlockScrape(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		if all := scrape(t, hangingSource{sampleSource()}); !strings.Contains(all, `vmctl_guest_up{vm="till"} 1`) {
 			t.Error(all)
 		}

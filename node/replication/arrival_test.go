@@ -2,12 +2,13 @@ package replication
 
 import (
 	"testing"
-	"testing/synctest"
+
+	"vmctl/store/bubbletest"
 )
 
 // TestArrivalDoesNotBlockItsLink checks a guest that can continue only once its link is up, as one with UEFI.
 func TestArrivalDoesNotBlockItsLink(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var s holdSlot
 		linkUp := make(chan struct{})
 		isRunning := false

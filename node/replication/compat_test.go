@@ -3,11 +3,11 @@ package replication
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/model"
 	"vmctl/node/records"
+	"vmctl/store/bubbletest"
 )
 
 // TestVerdictAppliesOnlyToItsKey checks that a cached verdict is not used for other hardware or
@@ -29,7 +29,7 @@ func TestVerdictAppliesOnlyToItsKey(t *testing.T) {
 // TestOnlyRefusalsExpire checks that a negative verdict, which may have a temporary cause, expires
 // and that a positive verdict does not.
 func TestOnlyRefusalsExpire(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		checker, refused, loads := newCompatChecker(nil), compatKey{"shape", "a", "b"}, compatKey{"shape", "a", "a"}
 		for range 2 {
 			changed := checker.store(refused, records.QEMUCompatCheckResult{Reason: "no memory"})

@@ -7,13 +7,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/ha"
 	"vmctl/node/records"
 	"vmctl/node/state/statetest"
 	"vmctl/store"
+	"vmctl/store/bubbletest"
 )
 
 // testSecondary is a Secondary together with its test guest.
@@ -199,7 +199,7 @@ func TestDivergedDisksRecordReplicaState(t *testing.T) {
 // retained for the whole time, which is counted across restarts of the agent.
 func TestAgeOfDivergedDisksIgnoresWallClock(t *testing.T) {
 	path := t.TempDir() + "/" + divergedAgesFile
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		policy, list := DivergedDiskRetentionPolicy{MinAge: 150 * time.Minute}, []records.DivergedDisks{{Epoch: 3, Since: time.Unix(0, 0)}}
 		var expired []int
 		for range 3 {

@@ -12,6 +12,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
+	"vmctl/store/bubbletest"
 	"vmctl/vm/guard"
 	"vmctl/vm/specs"
 )
@@ -119,7 +120,7 @@ func TestCaptureWaitsForALaterCheckpoint(t *testing.T) {
 	g := newGatedGuest(t)
 	statetest.SetState(g.guest, allowFastFailover)
 	g.guest.ReportOutputGate(&statetest.FakeLeaseCore{}, 1, true, false)
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		confirm := func(meanwhile func()) error {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()

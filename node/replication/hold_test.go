@@ -5,11 +5,11 @@ import (
 	"errors"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/replication/mirror"
 	"vmctl/node/state/statetest"
+	"vmctl/store/bubbletest"
 )
 
 // recordedHold returns a slot with a hold that appends what happens to it to steps.
@@ -45,7 +45,7 @@ func TestHoldExpires(t *testing.T) {
 		"at its deadline":                 {mirror.State{}, changeHoldLimit + minRetryDelay},
 		"early if the resync is too long": {mirror.State{Phase: mirror.Resync, Compared: 1, Total: 1000}, minRateSample + minRetryDelay},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			began := time.Now()
 			test.resync.ResyncStartedAt = began
 			var steps []string

@@ -5,13 +5,13 @@ import (
 	"errors"
 	"log/slog"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/records"
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/state/statetest"
+	"vmctl/store/bubbletest"
 	"vmctl/vm"
 )
 
@@ -111,7 +111,7 @@ func TestWaitAfterResume(t *testing.T) {
 		{&state.Machine{ResumedConnections: []byte{}}, resumeGracePeriod},
 		{&state.Machine{ResumedConnections: []byte{}, StartedByPreviousAgent: true}, 0},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			began := time.Now()
 			if waitAfterResume(t.Context(), test.machine); time.Since(began) != test.want {
 				t.Errorf("%+v: %v", test.machine, time.Since(began))

@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
+	"vmctl/store/bubbletest"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
@@ -45,7 +45,7 @@ func TestLatePauseOfWindowsIsNotQuiesced(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			err := captureQuiesced(t, s, test.delay, func() { time.Sleep(time.Minute) })
 			if !errors.Is(err, test.want) {
 				t.Errorf("%+v: %v", test, err)

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -14,6 +13,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/run/runtest"
 	"vmctl/node/state/statetest"
+	"vmctl/store/bubbletest"
 	"vmctl/vm"
 	"vmctl/vm/boottime"
 	"vmctl/vm/guard"
@@ -183,7 +183,7 @@ func (g *countingGuard) Status(context.Context) (guard.Status, error) {
 // A guard that is asked has 100 ms to answer, or its guest is killed.
 func TestGuardIsNotQuestionedWhileItsLeaseLasts(t *testing.T) {
 	for deadline, want := range map[int64]int{boottime.NowNS() + int64(time.Hour): 0, guard.NoLeaseDeadline: 0, 1: 1} {
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			client, runner := new(countingGuard), &Runner{WatchGuard: func(guard.LaunchConfig) func() { return func() {} }}
 			stop := runner.ForwardLeaseToAdoptedGuard(statetest.NewGuest(t, "a").Guest, client, guard.Status{Epoch: 3, Deadline: deadline})
 			<-time.After(time.Minute)

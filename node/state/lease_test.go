@@ -7,6 +7,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/state/statetest"
+	"vmctl/store/bubbletest"
 )
 
 // fakeCore is a lease core that passes replica state requests to a function.
@@ -22,7 +23,7 @@ func (c fakeCore) Submit(e ha.Event) {
 // replica is in sync. A peer that does not know would not take over, so the guest would be
 // unprotected.
 func TestAttachWaitsForPeer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, began := statetest.NewGuest(t, "a"), time.Now()
 		core := fakeCore(func(request ha.ReplicaState) {
 			time.AfterFunc(2*time.Second, func() { g.ConfirmReplicaState(request.Epoch, request.Request, request.InSync) })
@@ -39,7 +40,7 @@ func TestAttachWaitsForPeer(t *testing.T) {
 // TestOutdatedDuringAttach checks that EnableFailoverToReplica fails if the replica becomes outdated before
 // the peer has confirmed.
 func TestOutdatedDuringAttach(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := statetest.NewGuest(t, "a")
 		outdating := fakeCore(func(ha.ReplicaState) { go g.OutdatePeerReplicaAsync(fakeCore(func(ha.ReplicaState) {})) })
 		if err := g.EnableFailoverToReplica(t.Context(), outdating); err == nil {
@@ -52,7 +53,7 @@ func TestOutdatedDuringAttach(t *testing.T) {
 // latest one. Otherwise the guest could make unreplicated writes while the replica is eligible for
 // failover.
 func TestLateAnswer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, requests := statetest.NewGuest(t, "a"), []bool(nil)
 		core := fakeCore(func(request ha.ReplicaState) {
 			requests = append(requests, request.InSync)
@@ -78,7 +79,7 @@ func TestLateAnswer(t *testing.T) {
 // TestAnswerFromBeforeResync checks that the confirmation of an outdated replica no longer counts once the
 // replica has been reported in sync. The lease core has yet to pass that report on, and the peer could then take over.
 func TestAnswerFromBeforeResync(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, requests := statetest.NewGuest(t, "a"), make(chan ha.ReplicaState, 4)
 		core := fakeCore(func(request ha.ReplicaState) { requests <- request })
 		answerNext := func() (isOutdated bool) {

@@ -8,9 +8,9 @@ import (
 	"net"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"vmctl/store/bubbletest"
 	"vmctl/vm/wait"
 )
 
@@ -24,7 +24,7 @@ func TestCheckpointsPrecedeBackups(t *testing.T) {
 }
 
 func TestDiskWritesPrecedeBackups(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), linkTime)
 		defer cancel()
 		q := &fifo{rate: gigabit}

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"vmctl/store/bubbletest"
 	"vmctl/vm/wait"
 )
 
@@ -78,7 +78,7 @@ func (q *fifo) roundTrips(ctx context.Context, bytes int, gap time.Duration, not
 
 // besideCheckpoint runs other beside an endless checkpoint, which must get minShare of the link.
 func besideCheckpoint(t *testing.T, rate, minShare float64, other func(context.Context, *fifo)) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), linkTime)
 		defer cancel()
 		q := &fifo{rate: rate}
@@ -133,7 +133,7 @@ func TestCheckpointsPrecedeBulkCopies(t *testing.T) {
 }
 
 func TestSlowSenderDoesNotSetThePaceOfTheNext(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		q := &fifo{rate: gigabit}
 		var path PathSample
 		slow := q.links.NewFlow("a", "b", Bulk, func() PathSample { return path })

@@ -17,6 +17,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 func enter(t *testing.T, g *fairSemaphore, client string) func() {
@@ -29,7 +31,7 @@ func enter(t *testing.T, g *fairSemaphore, client string) func() {
 }
 
 func TestClientsTakeTurns(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := &fairSemaphore{Active: ConcurrencyLimit{1, 1}, Queued: ConcurrencyLimit{9, 9}, Timeout: time.Hour}
 		leave := enter(t, g, "a")
 		var order []string
@@ -49,7 +51,7 @@ func TestClientsTakeTurns(t *testing.T) {
 }
 
 func TestSemaphoreRefuses(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := &fairSemaphore{Active: ConcurrencyLimit{1, 2}, Queued: ConcurrencyLimit{1, 2}, Timeout: time.Second}
 		ask := func(ctx context.Context, client string, want error) {
 			if _, err := g.Enter(ctx, client); !errors.Is(err, want) {
@@ -108,7 +110,7 @@ func testQueue(bandwidth int) *RequestQueue {
 }
 
 func TestQueueLimitsCPUTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var served atomic.Int64
 		flood(t, testQueue(0), func(http.ResponseWriter, *http.Request) { <-time.After(10 * time.Millisecond); served.Add(1) })
 		if n := served.Load(); n < 500 || n > 502 { // the limits allow half a CPU
@@ -119,7 +121,7 @@ func TestQueueLimitsCPUTime(t *testing.T) {
 
 // Requests that wait for a hung QEMU do not keep other requests from being admitted.
 func TestWaitingRequestsFreeTheirWorkers(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		queue := testQueue(0)
 		queue.cpuTime = func() time.Duration { return 0 }
 		var begun atomic.Int64
@@ -136,7 +138,7 @@ func TestWaitingRequestsFreeTheirWorkers(t *testing.T) {
 }
 
 func TestQueueLimitsBandwidth(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var sent atomic.Int64
 		answer := make([]byte, 100<<10)
 		flood(t, testQueue(1<<20), func(w http.ResponseWriter, _ *http.Request) {
@@ -188,7 +190,7 @@ func TestTruncatedResponseIsAnError(t *testing.T) {
 }
 
 func TestOneHandshakeAtATime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		limiter := &ConnLimiter{Limit: ConcurrencyLimit{9, 9}}
 		signing := &fairSemaphore{Active: ConcurrencyLimit{1, 1}, Queued: ConcurrencyLimit{9, 9}, Timeout: time.Hour}
 		var conns []*conn
@@ -268,7 +270,7 @@ func TestConnLimiterEvicts(t *testing.T) {
 }
 
 func TestHandshakesArePaced(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		limiter := &ConnLimiter{Limit: ConcurrencyLimit{99, 99}, HandshakesPerSecond: 100}
 		var begun atomic.Int64
 		for range 50 {

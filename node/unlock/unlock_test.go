@@ -7,12 +7,13 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 func TestWait(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var lines strings.Builder
 		log, unlocked := slog.New(slog.NewTextHandler(&lines, nil)), time.Now().Add(time.Hour)
 		obstacle := func() string { return map[bool]string{true: "no-key"}[time.Now().Before(unlocked)] }

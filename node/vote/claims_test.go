@@ -4,15 +4,15 @@ import (
 	"fmt"
 	"net"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/ha"
 	"vmctl/node/lease"
+	"vmctl/store/bubbletest"
 )
 
 func TestClaimsArriveAsOneEvent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		// Unlike a socket, a pipe refuses a deadline once its other end is closed, so the sender leaves it open.
 		defer near.Close()

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 
 	"vmctl/store"
+	"vmctl/store/bubbletest"
 )
 
 var testRows = store.NewTable[bool]("test")
@@ -16,7 +17,7 @@ var testRows = store.NewTable[bool]("test")
 // returns their results, and checks that a row is stored as soon as its write succeeds, and never if it fails.
 func persistTogether(t *testing.T, n int, finish func(i int, tx *store.Tx) error) []error {
 	db, results := openDB(t), make([]error, n)
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		w := newWriter(db, discard, nil)
 		var callers sync.WaitGroup
 		release := make(chan struct{})

@@ -5,12 +5,12 @@ import (
 	"net/netip"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/records"
 	"vmctl/store"
+	"vmctl/store/bubbletest"
 )
 
 func TestAuthentication(t *testing.T) {
@@ -19,7 +19,7 @@ func TestAuthentication(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer db.Close()
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		k, from := NewAuthenticator(db, records.LocalWriter{DB: db}, Surroundings{}, func(_, _ string) {}), netip.MustParseAddr("192.0.2.1")
 		k.PBKDF2Iterations = 1
 		const password = "twelve letters"
@@ -72,7 +72,7 @@ func TestAuthentication(t *testing.T) {
 }
 
 func TestSessionLimitIsPerUser(t *testing.T) {
-	synctest.Test(t, func(*testing.T) {
+	bubbletest.Test(t, func(*testing.T) {
 		k := NewAuthenticator(nil, nil, Surroundings{}, nil)
 		begin := func(name string) string {
 			<-time.After(time.Second)

@@ -9,10 +9,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/store/bubbletest"
 )
 
 // servedFingerprint returns the fingerprint of the certificate presented to a new connection.
@@ -89,7 +89,7 @@ func TestCertificateFromAClockThatWasAheadIsRenewed(t *testing.T) {
 	s := &Server{CertificateDir: t.TempDir()}
 	ahead, err := s.certificate(api.ConsoleOptions{})
 	must(t, err)
-	synctest.Test(t, func(t *testing.T) { // its clock shows the year 2000
+	bubbletest.Test(t, func(t *testing.T) { // its clock shows the year 2000
 		renewed, err := s.certificate(api.ConsoleOptions{})
 		must(t, err)
 		if renewed.Leaf.NotBefore.After(time.Now()) || api.KeyPin(renewed.Leaf) != api.KeyPin(ahead.Leaf) {

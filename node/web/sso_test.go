@@ -13,7 +13,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/golang-jwt/jwt/v5"
@@ -21,6 +20,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/web/sso"
+	"vmctl/store/bubbletest"
 )
 
 var testRoles = []api.GroupRole{{Role: api.Operate, Group: "it"}, {Role: api.Look, Group: "staff"}, {Role: api.Administer, Group: "root"}}
@@ -254,7 +254,7 @@ func TestSSOSettingsAreChecked(t *testing.T) {
 }
 
 func TestPendingLoginsAreLimitedAndExpire(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var pending pendingLogins
 		for i := range maxPendingPerSource + 1 {
 			if _, ok := pending.add(pendingLogin{}); ok != (i < maxPendingPerSource) {

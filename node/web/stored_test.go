@@ -4,12 +4,12 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/records"
 	"vmctl/store"
+	"vmctl/store/bubbletest"
 	"vmctl/store/releasetest"
 )
 
@@ -30,7 +30,7 @@ func TestStoredLoginsOfTheRelease(t *testing.T) {
 
 	recorded, err := time.Parse(time.RFC3339, releasetest.Shown(t, "time"))
 	must(t, err)
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(recorded) + time.Hour)
 		who, ok := n.Authenticate(releasetest.Shown(t, "token"))
 		if !ok || who.Role != api.Operate {

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/pquerna/otp/totp"
@@ -17,6 +16,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/records"
 	"vmctl/store"
+	"vmctl/store/bubbletest"
 )
 
 const testPassword, testSeed = "twelve letters", "GEZDGNBVGY3TQOJQGEZDGNBVGY3TQOJQ"
@@ -83,7 +83,7 @@ func (n *testNode) logIn(t *testing.T, password, code string, want error) string
 
 func TestTOTPEnrolment(t *testing.T) {
 	n := newTestNode(t, "a")
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		n.setAnna(t, testPassword, nil)
 		n.older = "b"
 		for want, change := range map[string]*api.TOTPChange{
@@ -123,7 +123,7 @@ func TestTOTPEnrolment(t *testing.T) {
 func TestCodeIsValidOnce(t *testing.T) {
 	a, b := newTestNode(t, "a"), newTestNode(t, "b")
 	b.peer, b.accounts = a, a.accounts
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		recovery := a.setAnna(t, testPassword, enrolment()).Recovery.Codes
 		a.logIn(t, testPassword, codeIn(0), ErrBadCode) // spent on the enrolment
 		time.Sleep(time.Hour)
@@ -143,7 +143,7 @@ func TestCodeIsValidOnce(t *testing.T) {
 
 func TestWrongCodesLockTheAccount(t *testing.T) {
 	n := newTestNode(t, "a")
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		recovery := n.setAnna(t, testPassword, enrolment()).Recovery.Codes
 		for range maxWrongCodes {
 			n.logIn(t, "a guess", "000000", ErrBadCredentials)

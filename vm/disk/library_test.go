@@ -24,6 +24,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 	"golang.org/x/sys/unix"
 
+	"vmctl/store/bubbletest"
 	"vmctl/store/needtest"
 )
 
@@ -289,7 +290,7 @@ func TestWriteSparseFileKeepsTrailingZeros(t *testing.T) {
 }
 
 func TestSecondUploadIsRefused(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		cache := &ImageDownloadCache{Dir: t.TempDir()}
 		stalled, client := io.Pipe()
 		defer client.CloseWithError(io.ErrClosedPipe)

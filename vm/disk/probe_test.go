@@ -6,10 +6,12 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 func TestWithinDeadline(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		storageReturns, calls := make(chan struct{}), 0
 		call := func(timeout time.Duration) (waited time.Duration, err error) {
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)

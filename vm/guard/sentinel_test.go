@@ -8,8 +8,9 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 // pipeListener accepts the connections that a test sends to it.
@@ -42,7 +43,7 @@ func TestSentinel(t *testing.T) {
 		"QEMU ends much later": {func(agent net.Conn, endQEMU func()) { agent.Close(); time.Sleep(2 * ActivityLogDeleteDelay); endQEMU() }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				ctx, endQEMU := context.WithCancel(t.Context())
 				defer endQEMU()
 				file, listener := filepath.Join(t.TempDir(), "log"), pipeListener{conns: make(chan net.Conn), ctx: ctx}
@@ -65,7 +66,7 @@ func TestSentinel(t *testing.T) {
 
 // TestSentinelGreetsAtOnce reconnects as an agent does while its guest is paused for new disk mirrors.
 func TestSentinelGreetsAtOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		file, listener := filepath.Join(t.TempDir(), "log"), pipeListener{conns: make(chan net.Conn), ctx: t.Context()}
 		go (&sentinelServer{file, listener}).run(t.Context(), slog.New(slog.DiscardHandler))
 		connect := func() net.Conn {

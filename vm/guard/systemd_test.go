@@ -7,11 +7,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/dbus"
 	godbus "github.com/godbus/dbus/v5"
+
+	"vmctl/store/bubbletest"
 )
 
 // fakeSystemd is a fake systemdConn.
@@ -64,7 +65,7 @@ func TestUnitLauncher(t *testing.T) {
 		{"never ready", []error{nil}, "", []string{start, stop}, "deadline exceeded"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				f := &fakeSystemd{answers: c.answers, result: c.result}
 				l := &SystemdLauncher{dial: func(context.Context) (systemdConn, error) { return f, nil }}
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"vmctl/store/bubbletest"
 	"vmctl/store/needtest"
 )
 
@@ -131,7 +132,7 @@ func TestAccelResultIsNotCached(t *testing.T) {
 // The detector retries with growing timeouts until the third probe succeeds. A waiting caller gets
 // the result, and the result is cached.
 func TestDetectorRetriesUntilConclusive(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		path := filepath.Join(t.TempDir(), "f")
 		s := accelCacheKey{BootID: "b"}
 		var timeouts []time.Duration
@@ -168,7 +169,7 @@ func TestDetectorRetriesUntilConclusive(t *testing.T) {
 // immediately.
 func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 	for _, asked := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			var free atomic.Bool
 			probe := func(context.Context, time.Duration) (AccelProbeResult, error) {
 				if free.Load() {
@@ -205,7 +206,7 @@ func TestDetectorRecoversFromTransientFailure(t *testing.T) {
 // If probes stay inconclusive, the detector keeps retrying occasionally, but callers no longer wait
 // for the result.
 func TestWaitStopsBlockingAfterLongestProbe(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var probes atomic.Int32
 		probe := func(ctx context.Context, timeout time.Duration) (AccelProbeResult, error) {
 			probes.Add(1)

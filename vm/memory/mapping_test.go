@@ -5,9 +5,10 @@ import (
 	"encoding/binary"
 	"os"
 	"testing"
-	"testing/synctest"
 	"time"
 	"unsafe"
+
+	"vmctl/store/bubbletest"
 )
 
 // isInPageTable reports whether the first page of data counts in this process's resident set.
@@ -26,7 +27,7 @@ func isInPageTable(t *testing.T, data []byte) bool {
 }
 
 func TestMappedPagesLeaveTheResidentSet(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		image, content := newPeer(t, windowSize)
 		for round := range byte(2) {
 			page := bytes.Repeat([]byte{round + 1}, PageSize)

@@ -7,6 +7,8 @@ import (
 	"syscall"
 	"testing"
 	"testing/synctest"
+
+	"vmctl/store/bubbletest"
 )
 
 type refusingDevice struct{ *memDevice }
@@ -42,14 +44,14 @@ func expectMergedReplies(t *testing.T, export Export, complete func(*Server)) {
 }
 
 func TestRequestsThatArriveTogetherShareAReply(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		device := refusingDevice{&memDevice{bytes: make([]byte, 512)}}
 		expectMergedReplies(t, Export{Device: device, MergeReplies: true}, func(*Server) {})
 	})
 }
 
 func TestWritesThatCompleteTogetherShareAReply(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		device := newAsyncDevice(512)
 		expectMergedReplies(t, Export{Device: device, Exclusive: true}, func(s *Server) {
 			s.MergeReplies(func() {

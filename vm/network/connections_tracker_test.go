@@ -13,6 +13,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"vmctl/store/bubbletest"
 )
 
 func countPrompts(frames []frame) (unreachable int) {
@@ -154,7 +156,7 @@ func TestProbeSparesAGuestThatIsConnecting(t *testing.T) {
 }
 
 func TestFramesForClientsWaitForConfirmation(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		verdicts, injected := make(chan error), make(chan byte, 10)
 		send, stop := startInjector(t.Context(), func(context.Context) error { return <-verdicts }, func(f frame) { injected <- f.data[0] })
 		defer stop()

@@ -5,8 +5,9 @@ import (
 	"io"
 	"net"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 // TestSlowReplies checks the commands that an agent answers late, or never.
@@ -28,7 +29,7 @@ func TestSlowReplies(t *testing.T) {
 		"an accepted shutdown": {shutDown, time.Hour, "", true},
 		"a refused shutdown":   {shutDown, 0, `{"error": {"class": "CommandNotFound"}}`, false},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			host, guest := net.Pipe()
 			result := make(chan error)
 			go func() { result <- test.call(t, &Client{conn: host, in: newReader(host)}) }()

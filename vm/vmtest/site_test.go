@@ -3,16 +3,16 @@ package vmtest_test
 import (
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"vmctl/store/bubbletest"
 	"vmctl/vm"
 	"vmctl/vm/boottime"
 	"vmctl/vm/vmtest"
 )
 
 func TestSiteNoticesAGuestThatRunsTwice(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		site, boot := new(vmtest.Site), boottime.Simulate("boot", time.Minute)
 		a := newTarget(t, site.NewHost("a").NewAgent(boot).Platform(discard), vm.Host{})
 		b := newTarget(t, site.NewHost("b").NewAgent(boot).Platform(discard), vm.Host{})

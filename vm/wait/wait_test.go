@@ -3,12 +3,13 @@ package wait
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 func TestSleep(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
 		defer cancel()
 		for _, want := range []struct {

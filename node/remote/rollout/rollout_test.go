@@ -6,9 +6,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"testing/synctest"
 
 	"vmctl/node/api"
+	"vmctl/store/bubbletest"
 )
 
 // fakeSite behaves as its kind says. A good one finishes at the third poll.
@@ -62,7 +62,7 @@ func TestRolloutStopsAtABadSiteAndContinuesWhenRepeated(t *testing.T) {
 		"paused good good":      "failed pending pending",
 		"good good old good":    "finished pending failed pending",
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			var fakes []*fakeSite
 			for kind := range strings.FieldsSeq(kinds) {
 				fakes = append(fakes, &fakeSite{kind: kind, plan: api.Upgrade{Hosts: []api.HostUpgrade{{Version: "0.4.0"}}}})

@@ -8,10 +8,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/replication/mirror"
+	"vmctl/store/bubbletest"
 	"vmctl/vm"
 	"vmctl/vm/qmp/qmptest"
 	"vmctl/vm/wait/waittest"
@@ -222,7 +222,7 @@ func TestStopMirrorDuringWrites(t *testing.T) {
 
 // TestFlushDoesNotWaitForTheWriteBack has a drive that hangs. The guest's flush must reach QEMU's own sync.
 func TestFlushDoesNotWaitForTheWriteBack(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		recovered, attempts := make(chan struct{}), 0
 		p := &Protector{config: ProtectorConfig{DiskFiles: func() []string { attempts++; <-recovered; return nil }}}
 		p.startWriteBack()

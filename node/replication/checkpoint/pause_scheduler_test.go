@@ -4,12 +4,13 @@ import (
 	"context"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 func TestPausesAreSerialized(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		pauses := NewGuestPauseSerializer(2)
 		var mu sync.Mutex
 		stopped, peak := 0, 0
@@ -38,7 +39,7 @@ func TestPausesAreSerialized(t *testing.T) {
 }
 
 func TestHungPauseDelaysOthersOnlyBriefly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		pauses := NewGuestPauseSerializer(2)
 		hanging := pauses.acquire(t.Context())
 		began := time.Now()
@@ -64,7 +65,7 @@ func TestHungPauseDelaysOthersOnlyBriefly(t *testing.T) {
 // TestSlowdownReleasesThePauseSlot checks that other guests may pause while one guest's pause is
 // extended to slow it down.
 func TestSlowdownReleasesThePauseSlot(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		policy := fixedPolicy{throttle: MigrationThrottle{Slowdown: 0.5}}
 		p := &Protector{config: ProtectorConfig{PauseSerializer: NewGuestPauseSerializer(2), CheckpointPolicy: policy}, resumedAt: time.Now()}
 		time.Sleep(time.Second)

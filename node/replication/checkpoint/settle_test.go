@@ -3,14 +3,14 @@ package checkpoint
 import (
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/replication/mirror"
+	"vmctl/store/bubbletest"
 )
 
 func TestDisksSettleOnlyAfterManyWrites(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		p := &Protector{replicator: new(mirror.Replicator)}
 		syncs := 0
 		duringSync := func() {}

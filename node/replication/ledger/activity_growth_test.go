@@ -3,8 +3,9 @@ package ledger
 import (
 	"math/rand/v2"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 const (
@@ -35,7 +36,7 @@ func scattered() func(int64) int64 {
 }
 
 func TestLogFollowsALargeWorkingSet(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		log := writeWidely(t, true, 5000, scattered())
 		hot, limit := log.Size()
 		if log.synced > 250 || hot != wideDisk || limit < hot {

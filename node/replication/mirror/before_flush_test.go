@@ -6,6 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"vmctl/store/bubbletest"
 	"vmctl/vm/qmp"
 )
 
@@ -21,7 +22,7 @@ func TestRequestWaitsForBeforeFlush(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				gateHasClosed := make(chan struct{})
 				nothing := func(context.Context) error { return nil }
 				r, err := New(Options{

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/store/bubbletest"
 )
 
 // countingStream is an owner's stream that counts what it is asked to do.
@@ -46,7 +47,7 @@ func (g *replicationFixture) attachCounting() *countingStream {
 }
 
 func TestOnlyResyncDataGivesWay(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		stream := g.attachCounting()
 		must(t, g.write(0, []byte("commit"), 0))
@@ -58,7 +59,7 @@ func TestOnlyResyncDataGivesWay(t *testing.T) {
 }
 
 func TestConcurrentFlushesMerge(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, d := newDriveRig(t, 1<<20, nil)
 		g.last.cut()
 		stream := g.attachCounting()
@@ -85,7 +86,7 @@ func TestConcurrentFlushesMerge(t *testing.T) {
 }
 
 func TestWithheldWritesReachThePeerButDoNotComplete(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, _ := newDriveRig(t, 1<<20, nil)
 		for i, end := range []func(release func()){
 			func(release func()) { release() },
@@ -110,7 +111,7 @@ func TestWithheldWritesReachThePeerButDoNotComplete(t *testing.T) {
 }
 
 func TestWritesThatArriveTogetherShareAnAck(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, d := newDriveRig(t, 1<<20, nil)
 		g.last.cut()
 		d.set(func() { d.log = nil })

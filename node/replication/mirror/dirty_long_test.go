@@ -12,14 +12,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"vmctl/store/bubbletest"
 	"vmctl/vm/nbd"
 )
 
 func TestResyncSendsOnlyDirtyChunks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		const size = 40<<20 + 77
 		g := newDegradedRig(t, size, nil)
 		must(t, g.write(0, bytes.Repeat([]byte{1}, 3*chunkSize), 20<<20+1)) // spans four chunks
@@ -53,7 +53,7 @@ func TestUnknownReplicaGetsFullResync(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				g := newDegradedRig(t, 4<<20, nil)
 				change(g)
 				g.attach()
@@ -66,7 +66,7 @@ func TestUnknownReplicaGetsFullResync(t *testing.T) {
 		})
 	}
 	t.Run("the same replica", func(t *testing.T) { // control case
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			g := newDegradedRig(t, 4<<20, nil)
 			must(t, g.receiver.Close())
 			g.openIdentity("boot after a shutdown")
@@ -91,7 +91,7 @@ func replaceWithCopy(t testing.TB, path string) {
 // If the owner's agent is killed while the replica is outdated, the next agent resyncs only the
 // written chunks.
 func TestKilledWhileDegraded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newDegradedRig(t, 20<<20, withDirtyMap(t.TempDir()))
 		must(t, g.write(1, []byte("x"), 7<<20))
 		g.stop()
@@ -131,7 +131,7 @@ func TestUnusableDirtyMapIsIgnored(t *testing.T) {
 		"of a bad mirror": func(t *testing.T, g *replicationFixture) {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				g := newDegradedRig(t, 4<<20, withDirtyMap(t.TempDir()))
 				if name == "of a bad mirror" {
 					must(t, g.owner.RequestFullResync())

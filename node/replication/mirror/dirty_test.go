@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/store/bubbletest"
 )
 
 // newDegradedRig returns an owner and a peer whose replica was in sync until the link was cut, and
@@ -34,7 +35,7 @@ func withDirtyMap(dir string) func(*Options) {
 
 // An interrupted full resync resumes where it stopped.
 func TestResyncResumesAfterLinkCut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 20<<20, func(o *Options) { o.RateLimit = func() int64 { return 10 << 20 } })
 		c := g.attach()
 		time.Sleep(2 * time.Second)
@@ -56,7 +57,7 @@ func TestResyncResumesAfterLinkCut(t *testing.T) {
 // The resync completes even if a new link is attached before the old link's workers have requeued
 // their batches.
 func TestReattachWhileOldWorkersRun(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		hold := make(chan struct{})
 		for _, l := range g.live {
@@ -84,7 +85,7 @@ func (g *replicationFixture) beginWrites() {
 
 // The replica rejects a stream if its identity changed after the owner learned it.
 func TestIdentityChangeBeforeHello(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newDegradedRig(t, 1<<20, nil)
 		c := &connection{attachErr: make(chan error, 1)}
 		owner, peer := pipe()
@@ -123,7 +124,7 @@ func TestHelloCompatibleWithPreviousRelease(t *testing.T) {
 
 // All chunks of a corrupt dirty map block are treated as dirty.
 func TestCorruptDirtyMapBlock(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		const size = 300 << 20 // two blocks per disk
 		m := ResyncBitmapFileOptions{Path: filepath.Join(t.TempDir(), "map"), QEMUInstanceID: "i"}
 		disks := []Disk{{Name: "a", Size: size}, {Name: "b", Size: size}}
@@ -159,7 +160,7 @@ func TestCorruptDirtyMapBlock(t *testing.T) {
 // A dirty map that cannot be written is removed. If it cannot be removed either, the guest write
 // blocks.
 func TestUnwritableDirtyMap(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newDegradedRig(t, 1<<20, withDirtyMap(t.TempDir()))
 		m := g.owner.bitmap.file
 		must(t, m.file.Close())

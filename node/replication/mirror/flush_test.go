@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"vmctl/node/replication/undo"
+	"vmctl/store/bubbletest"
 	"vmctl/store/durable"
 )
 
@@ -110,7 +111,7 @@ func background(t *testing.T, request func() error) (isDone func() bool) {
 }
 
 func TestFlushWaitsForThePeersDrive(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, d := newDriveRig(t, 1<<20, nil)
 		release := d.block()
 		must(t, g.write(0, []byte("commit"), 0)) // a write alone does not wait for the drive
@@ -132,7 +133,7 @@ func TestFlushWaitsForThePeersDrive(t *testing.T) {
 }
 
 func TestDeferredFlushKeepsTheOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, d := newDriveRig(t, 1<<20, func(o *Options) { o.MayDeferFlush = func() bool { return true } })
 		release := d.block()
 		must(t, g.write(0, []byte("log"), 0))
@@ -163,7 +164,7 @@ func TestWritesWaitForTheDriveIfFlushesAreUnknown(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				g, d := newDriveRig(t, 1<<20, nil)
 				hide(g)
 				expectPhase(g, InSync)
@@ -194,7 +195,7 @@ func TestFlushWithoutThePeerNeedsAnOutdatedReplica(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				g, d := newDriveRig(t, 1<<20, nil)
 				outdated := make(chan struct{})
 				g.degrade = func(context.Context) error { <-outdated; return nil }
@@ -216,7 +217,7 @@ func TestFlushWithoutThePeerNeedsAnOutdatedReplica(t *testing.T) {
 
 // TestSlowDriveThrottlesTheGuest writes a burst that takes the peer's drive longer than MaxWriteStall.
 func TestSlowDriveThrottlesTheGuest(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, d := newDriveRig(t, 16<<20, nil)
 		d.set(func() { d.perMiB, d.peak = 1500*time.Millisecond, 0 })
 		g.receiver.syncs.limit = minUnsyncedLimit // the first copy has raised it
@@ -247,7 +248,7 @@ func TestUnsyncedLimitFollowsTheDrive(t *testing.T) {
 }
 
 func TestReplicaIsConsistentAfterAPowerCut(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, _ := newDriveRig(t, 1<<20, nil)
 		must(t, g.write(0, []byte("not flushed"), 0))
 		before := g.identity.ContentID()
@@ -282,7 +283,7 @@ func logEntry(first, count, flags uint64) []byte {
 }
 
 func TestDiscardedChunksAreComparedOnceTheyHaveChanged(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var g *replicationFixture
 		g, _ = newDriveRig(t, 1<<20, func(o *Options) {
 			o.Discard = func(disk int, off, length int64, before func(off, length int64) error) error {
@@ -320,7 +321,7 @@ func newDiscardRig(t *testing.T, change func(*Options)) (g *replicationFixture, 
 }
 
 func TestNothingFollowsTheMarkerOfASwitchover(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var rate atomic.Int64
 		g, _, discard := newDiscardRig(t, func(o *Options) { o.RateLimit = rate.Load })
 		rate.Store(1 << 20)
@@ -339,7 +340,7 @@ func TestNothingFollowsTheMarkerOfASwitchover(t *testing.T) {
 }
 
 func TestSwitchoverAwaitsDiscards(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, _, discard := newDiscardRig(t, nil)
 		resume := g.owner.holdResync()
 		discard(0, 4<<20)
@@ -354,7 +355,7 @@ func TestSwitchoverAwaitsDiscards(t *testing.T) {
 }
 
 func TestResyncEndsUnderSteadyDiscards(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, _, discard := newDiscardRig(t, nil)
 		g.live[0].slow = func() { <-time.After(50 * time.Millisecond) }
 		must(t, g.owner.RequestFullResync())
@@ -372,7 +373,7 @@ func TestResyncEndsUnderSteadyDiscards(t *testing.T) {
 
 // TestSlowPeerDoesNotFreezeAGuestWithCheckpoints has a drive that makes progress, but too little for a pause.
 func TestSlowPeerDoesNotFreezeAGuestWithCheckpoints(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, d := newDriveRig(t, 16<<20, func(o *Options) { o.HasCheckpoints = func() bool { return true } })
 		d.set(func() { d.perMiB = 1500 * time.Millisecond })
 		g.receiver.syncs.limit = minUnsyncedLimit
@@ -389,7 +390,7 @@ func TestSlowPeerDoesNotFreezeAGuestWithCheckpoints(t *testing.T) {
 }
 
 func TestFailedSyncIsRemembered(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, d := newDriveRig(t, 1<<20, nil)
 		must(t, g.write(0, []byte("commit"), 0))
 		d.set(func() { d.failure = syscall.EIO })

@@ -8,8 +8,9 @@ import (
 	"math/rand/v2"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 // The resync does not read the holes of a thin disk, yet makes the replica equal there, even while
@@ -18,7 +19,7 @@ func TestHolesAreNotRead(t *testing.T) {
 	for seed := range seeds() {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			synctest.Test(t, func(t *testing.T) { holesAreNotRead(t, seed) })
+			bubbletest.Test(t, func(t *testing.T) { holesAreNotRead(t, seed) })
 		})
 	}
 }

@@ -8,10 +8,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/replication/ledger"
+	"vmctl/store/bubbletest"
 )
 
 const ledgerDiskSize = 8 << 20
@@ -144,7 +144,7 @@ func TestLedgerBoundsTheResync(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				p := newPair(t)
 				defer p.stop()
 				run(p)
@@ -156,7 +156,7 @@ func TestLedgerBoundsTheResync(t *testing.T) {
 // TestLinkBeforeAdoptionNeedsTheSameReplica checks that a ledger which lacks the previous agent's writes is not asked what
 // a replica has lost in a power cut.
 func TestLinkBeforeAdoptionNeedsTheSameReplica(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		defer p.stop()
 		info, err := p.receiver.PrepareForStream()

@@ -16,6 +16,7 @@ import (
 
 	"vmctl/ha/wire"
 	"vmctl/node/replication/undo"
+	"vmctl/store/bubbletest"
 	"vmctl/store/durable"
 )
 
@@ -183,7 +184,7 @@ func TestNewerStreamReplacesOlder(t *testing.T) {
 }
 
 func TestWritesAreFlushedSoon(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		r, _ := newReceiver(t)
 		owner, peer := pipe()
 		served := make(chan error, 1)
@@ -213,7 +214,7 @@ func TestWritesAreFlushedSoon(t *testing.T) {
 // TestUndoLogsAreFlushedOnlyInAPause proves that a steady writer does not pay for flushing the undo
 // logs, and that a failover finds them flushed.
 func TestUndoLogsAreFlushedOnlyInAPause(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var imageSyncs, logSyncs atomic.Int64
 		path := filepath.Join(t.TempDir(), "d")
 		disk, err := undo.OpenWithFileSystem(durable.FileSystem{BeforeChange: func(c durable.FileChange) error {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"vmctl/node/replication/undo"
+	"vmctl/store/bubbletest"
 	"vmctl/store/durable"
 	"vmctl/vm/nbd"
 )
@@ -26,7 +27,7 @@ func expectPhase(g *replicationFixture, phase ReplicaSyncPhase) State {
 }
 
 func TestInitialSyncThenForwarding(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var states []State
 		g := newRig(t, 3<<20+700, func(o *Options) { o.OnChange = func(s State) { states = append(states, s) } })
 		if err := g.owner.QueueRollbackMarker(t.Context(), 1); !errors.Is(err, ErrNotInSync) {
@@ -55,7 +56,7 @@ func TestInitialSyncThenForwarding(t *testing.T) {
 }
 
 func TestSilentPeerStallsTheGuestNoLongerThanDegradeTakes(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		began := time.Now()
 		g.degrade = func(context.Context) error {
@@ -97,7 +98,7 @@ func TestSilentPeerStallsTheGuestNoLongerThanDegradeTakes(t *testing.T) {
 }
 
 func TestWriteWaitsForANewLinkRatherThanDegrade(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		g.attach().cut()
 		done := make(chan error, 1)
@@ -116,7 +117,7 @@ func TestWriteWaitsForANewLinkRatherThanDegrade(t *testing.T) {
 }
 
 func TestIdleGuestNeedsNoDegrade(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		c := g.attach()
 		expectPhase(g, InSync)
@@ -133,7 +134,7 @@ func TestIdleGuestNeedsNoDegrade(t *testing.T) {
 // is lost at that point, the replica must be marked outdated again, and only after InSync has
 // returned.
 func TestLinkLostDuringInSync(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, func(o *Options) { o.Outdated = true })
 		var order []string
 		g.inSync = func(ctx context.Context) error {
@@ -165,7 +166,7 @@ func TestLinkLostDuringInSync(t *testing.T) {
 }
 
 func TestMarkersAreConsistentAcrossDisks(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		c := g.attach()
 		expectPhase(g, InSync)
@@ -205,7 +206,7 @@ func TestMarkersAreConsistentAcrossDisks(t *testing.T) {
 }
 
 func TestTrimIsComparedAfterwards(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 4<<20, nil)
 		g.attach()
 		expectPhase(g, InSync)
@@ -228,7 +229,7 @@ func TestTrimIsComparedAfterwards(t *testing.T) {
 }
 
 func TestRecheckFindsWhatWentPastTheMirror(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 4<<20, nil)
 		g.attach()
 		expectPhase(g, InSync)
@@ -247,7 +248,7 @@ func TestRecheckFindsWhatWentPastTheMirror(t *testing.T) {
 }
 
 func TestFailingSourceIsTriedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 4<<20, nil)
 		g.live[0].missing = errors.New("export is not there yet")
 		g.attach()
@@ -265,7 +266,7 @@ func TestFailingSourceIsTriedAgain(t *testing.T) {
 }
 
 func TestUnreadableSourceEndsTheResync(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 4<<20, nil)
 		g.live[0].fail = errors.New("bad sector")
 		c := g.attach()
@@ -277,7 +278,7 @@ func TestUnreadableSourceEndsTheResync(t *testing.T) {
 }
 
 func TestNewerLinkReplacesTheOlder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		old := g.attachTo(unresponsivePeer)
 		synctest.Wait()
@@ -297,7 +298,7 @@ func TestNewerLinkReplacesTheOlder(t *testing.T) {
 // Shutdown must leave writes unanswered. QEMU would treat an error as final and continue without
 // the mirror.
 func TestShutdownLeavesWritesUnanswered(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		g.degrade = func(context.Context) error { return errors.New("never") }
 		done := make(chan error, 2)
@@ -316,7 +317,7 @@ func TestShutdownLeavesWritesUnanswered(t *testing.T) {
 }
 
 func TestWriteDoesNotWaitForAPeerThatIsGivenUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 1<<20, nil)
 		for _, isGivenUp := range []bool{true, false} { // a new link starts over
 			link := g.attach()
@@ -388,7 +389,7 @@ func TestSilentOwnerIsLeft(t *testing.T) {
 			identity, err := OpenReplicaStateFile(durable.FileSystem{}, path, "1", []string{image})
 			must(t, err)
 			must(t, identity.SetConsistent(time.Now()))
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				last := time.Now()
 				r := NewReceiver(ReceiverOptions{Guest: "g", Epoch: 3, Disks: map[string]*undo.Disk{"d": disk}, StateFile: identity,
 					OwnerLastSeen: func() time.Time { return last }}, discardLogger())

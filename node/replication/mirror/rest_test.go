@@ -4,15 +4,15 @@ import (
 	"path/filepath"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/replication/undo"
+	"vmctl/store/bubbletest"
 	"vmctl/store/durable"
 )
 
 func TestMarkersAloneFlushNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var changes atomic.Int64
 		files := durable.FileSystem{BeforeChange: func(durable.FileChange) error {
 			changes.Add(1)

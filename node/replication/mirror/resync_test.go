@@ -6,9 +6,9 @@ import (
 	"math/rand/v2"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"vmctl/store/bubbletest"
 	"vmctl/store/sparse"
 )
 
@@ -19,7 +19,7 @@ func TestReplicaEqualsTheDiskWhateverHappens(t *testing.T) {
 	for seed := range seeds() {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			synctest.Test(t, func(t *testing.T) { runRandomLinkCuts(t, seed) })
+			bubbletest.Test(t, func(t *testing.T) { runRandomLinkCuts(t, seed) })
 		})
 	}
 }

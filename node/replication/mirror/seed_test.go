@@ -6,11 +6,11 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/replication/ledger"
 	"vmctl/node/replication/undo"
+	"vmctl/store/bubbletest"
 	"vmctl/store/seedtest"
 )
 
@@ -82,7 +82,7 @@ func TestSeedBoundsTheFirstResync(t *testing.T) {
 		}, ledgerDiskSize},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				p := newPair(t)
 				defer p.stop()
 				third := p.thirdHost(t)
@@ -102,7 +102,7 @@ func TestSeedBoundsTheFirstResync(t *testing.T) {
 // TestSeedUnderWrites interrupts a seed at random while the guest writes. The short resync that follows
 // must leave no difference.
 func TestSeedUnderWrites(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		p, random, cuts := newPair(t), seedtest.NewRand(), seedtest.NewRand()
 		defer p.stop()
 		third, seeder := p.thirdHost(t), p.newSeeder()
@@ -143,7 +143,7 @@ func TestSeedUnderWrites(t *testing.T) {
 }
 
 func TestSeedFailsIfADiskIsReplaced(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		defer p.stop()
 		time.AfterFunc(time.Second, func() { _ = p.ownerLedger.Invalidate("a snapshot was restored") })

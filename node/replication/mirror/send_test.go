@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/store/bubbletest"
 )
 
 // gatedStream is an owner's stream that blocks Write frames until gate is closed, and records the
@@ -87,7 +88,7 @@ func newSyncedRig(t *testing.T) *replicationFixture {
 
 // Frames that are queued while a writer sends its own frame are all sent afterwards, in order.
 func TestInlineSendKeepsStreamOrder(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newSyncedRig(t)
 		stream, _ := g.attachGated()
 		expectPhase(g, InSync)
@@ -120,7 +121,7 @@ func TestInlineSendKeepsStreamOrder(t *testing.T) {
 // If the link is lost while a writer sends its own frame, that write and the queued ones wait like
 // any other write. No buffer is used after its write has completed.
 func TestLinkLostWhileAWriteIsBeingSent(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g := newSyncedRig(t)
 		stream, c := g.attachGated()
 		expectPhase(g, InSync)

@@ -4,10 +4,10 @@ import (
 	"context"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/node/replication/undo"
+	"vmctl/store/bubbletest"
 	"vmctl/vm/nbd"
 )
 
@@ -21,7 +21,7 @@ func (distantHole) BlockStatus(_, length int64) ([]nbd.Extent, error) {
 
 // A guest is paused while the new part of its disk is looked up.
 func TestHoleLookupsOverlap(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		const windows = 64
 		g := newRig(t, chunkSize, func(o *Options) {
 			o.Disks[0].Size = windows * holeWindow

@@ -7,8 +7,9 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 const verifySize = 3<<20 + 5000
@@ -154,7 +155,7 @@ func TestVerifyDiffersAndCannotBeOutdated(t *testing.T) {
 // In-flight writes are not reported as differences, even if they reach the disk long before QEMU
 // forwards them.
 func TestVerifyWhileTheGuestWrites(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, _ := newVerifyRig(t)
 		for _, l := range g.live {
 			l.slow = func() { time.Sleep(time.Millisecond) }
@@ -195,7 +196,7 @@ func TestVerifyWhileTheGuestWrites(t *testing.T) {
 
 // A discarded range is left to the resync and is not reported as a difference.
 func TestVerifyWhileTheGuestDiscards(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		g, _ := newVerifyRig(t)
 		stop, done := make(chan struct{}), make(chan struct{})
 		go func() {
@@ -227,7 +228,7 @@ func TestVerifyWhileTheGuestDiscards(t *testing.T) {
 }
 
 // A chunk that the guest writes constantly is reported as impossible to verify, not as different.
-func TestVerifyHotChunk(t *testing.T) { synctest.Test(t, testVerifyHotChunk) }
+func TestVerifyHotChunk(t *testing.T) { bubbletest.Test(t, testVerifyHotChunk) }
 
 func testVerifyHotChunk(t *testing.T) {
 	g, _ := newVerifyRig(t)

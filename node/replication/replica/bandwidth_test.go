@@ -6,8 +6,9 @@ import (
 	"fmt"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 // pipe simulates a link of rate bytes per second that carries chunks in order of arrival.
@@ -48,7 +49,7 @@ func (p *pipe) send(ctx context.Context, s *BandwidthArbiter, bulk bool, bytes i
 func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 	for _, share := range []bool{false, true} {
 		t.Run(fmt.Sprintf("share=%v", share), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
 				var s *BandwidthArbiter
 				if share {
 					s = NewBandwidthArbiter()
@@ -100,7 +101,7 @@ func TestFullImageDoesNotStarveDeltas(t *testing.T) {
 // TestFullImageGetsAnEighth checks that neither continuous deltas nor a hung delta can stop a full
 // image.
 func TestFullImageGetsAnEighth(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		s := NewBandwidthArbiter()
 		ctx, cancel := context.WithTimeout(t.Context(), 60*time.Second)
 		defer cancel()
@@ -133,7 +134,7 @@ func TestFullImageGetsAnEighth(t *testing.T) {
 // TestRateLimiter checks that the limiter enforces its rate, also after an idle period and after a
 // rate change.
 func TestRateLimiter(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		rate := int64(0)
 		p := rateLimiter{rate: func() int64 { return rate }}
 		send := func(chunks int) time.Duration {

@@ -10,10 +10,10 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/store/bubbletest"
 	"vmctl/vm/memory"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -158,7 +158,7 @@ var emptySum = []byte("\xe3\xb0\xc4\x42\x98\xfc\x1c\x14\x9a\xfb\xf4\xc8\x99\x6f\
 // TestSilentPeer checks that attaching a stream and sending a checkpoint time out if the peer never
 // answers.
 func TestSilentPeer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		src := newSource(t, 1, 1, testDisks{dir: t.TempDir()})
 		numbers, err := OpenSequenceCounter(filepath.Join(t.TempDir(), "counter"))
 		if err != nil {

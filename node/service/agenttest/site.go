@@ -15,6 +15,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/registry/etcdtest"
 	"vmctl/node/transport"
+	"vmctl/store/bubbletest"
 	"vmctl/store/needtest"
 	"vmctl/vm/vmtest"
 )
@@ -61,7 +62,7 @@ func WithSite(t *testing.T, hosts int, test func(*testing.T, *Site)) {
 
 func inBubble(t *testing.T, newSite func(*testing.T) *Site, test func(*testing.T, *Site)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		s := newSite(t)
 		s.afterlife = maxAfterlife
 		test(t, s)

@@ -17,6 +17,7 @@ import (
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 	"vmctl/snapshot/repository/damagetest"
+	"vmctl/store/bubbletest"
 	"vmctl/store/sparse"
 )
 
@@ -120,7 +121,7 @@ func (b rotten) stream() (read []byte, finish func(api.FinishRestoreOptions) ([]
 func inBubble(t *testing.T, test func(*testing.T)) {
 	b := newRotten(t)
 	b.expectBackup("nas", b.backup("nas", b.snapshot("db", "first", bytes.Repeat([]byte{1}, 4096))).Snapshot, bytes.Repeat([]byte{1}, 4096))
-	synctest.Test(t, test)
+	bubbletest.Test(t, test)
 }
 
 func TestFinishRestore(t *testing.T) {

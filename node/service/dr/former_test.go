@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -23,6 +22,7 @@ import (
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/guests"
 	"vmctl/snapshot"
+	"vmctl/store/bubbletest"
 	"vmctl/vm/specs"
 )
 
@@ -37,7 +37,7 @@ func TestRemovalOfAFormerGuestLeavesEdits(t *testing.T) {
 		{isEdited: true, isForced: true, isRecovered: true},
 	} {
 		inAnHour := time.Now().Add(time.Hour)
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			time.Sleep(time.Until(inAnHour)) // files have real times, and get a token only once those are past
 			s := newShop(agenttest.New(t))
 			g, d := s.Guests.Get(s.id), specs.Disk{Name: "root", Format: specs.FormatRaw, Size: specs.MiB}

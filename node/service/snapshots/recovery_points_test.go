@@ -2,14 +2,14 @@ package snapshots
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/snapshot"
+	"vmctl/store/bubbletest"
 )
 
 func TestPruneOfPointsFollowsTheLargestGuest(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		var garbage pointGarbage
 		garbage.add(snapshot.Snapshot{Record: snapshot.Record{Bytes: 1 << 40}, AddedBytes: 1 << 20})
 		garbage.add(snapshot.Snapshot{Record: snapshot.Record{Bytes: 1 << 30}, AddedBytes: 1 << 29})

@@ -7,10 +7,10 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"testing/synctest"
 
 	"vmctl/node/api"
 	"vmctl/node/guest"
+	"vmctl/store/bubbletest"
 	"vmctl/vm"
 	"vmctl/vm/cloudinit"
 	"vmctl/vm/guard"
@@ -84,7 +84,7 @@ func (hungQEMU) RunState(ctx context.Context) (vm.RunState, error) {
 // TestRunStateWithHungGuard checks that a hung guard does not hide the guest's run state. The
 // reason must name the guard, so that the user does not kill a healthy guest.
 func TestRunStateWithHungGuard(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		for want, m := range map[string]guest.RunStater{string(vm.StateRunning): runningQEMU{}, api.StateUnknown: hungQEMU{}} {
 			ctx, cancel := context.WithTimeout(t.Context(), guest.StateQueryTimeout)
 			v := api.VM{Name: "web", State: api.StateUnknown}

@@ -6,13 +6,13 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"vmctl/ha/wire"
 	"vmctl/node/task"
 	"vmctl/node/transport"
 	"vmctl/store"
+	"vmctl/store/bubbletest"
 )
 
 func openDB(t *testing.T) *store.DB {
@@ -43,7 +43,7 @@ func runFor(t *testing.T, g *Gate, d time.Duration) {
 
 // TestAdmit shows hosts named b to a gate, which restarts after each.
 func TestAdmit(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		db := openDB(t)
 		for _, step := range []struct {
 			what         string
@@ -76,7 +76,7 @@ func TestAdmit(t *testing.T) {
 
 // TestPowerCutsLeaveNoDoubt checks that a voter descends from all that it has shown, however often it was cut off since.
 func TestPowerCutsLeaveNoDoubt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		db := openDB(t)
 		g := start(t, db, Place{File: "1"})
 		runFor(t, g, 3*time.Minute)
@@ -178,7 +178,7 @@ func TestOneVoteTellsACopy(t *testing.T) {
 
 // TestLastPulseOfASilentVoterIsStored lets a node write to a disk, and cuts the other voter's power a little later.
 func TestLastPulseOfASilentVoterIsStored(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		a, w := start(t, openDB(t), Place{}), start(t, openDB(t), Place{})
 		l, older := mustConnect(t, a, "a", w), snapshot(t, a)
 		defer task.Start(t.Context(), a.Run)()
@@ -210,7 +210,7 @@ func TestOlderMemoryIsRefused(t *testing.T) {
 // TestVoterThatHasLostAVoteStops lets the node that has missed the vote call first.
 func TestVoterThatHasLostAVoteStops(t *testing.T) {
 	for _, isWitness := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			a, b, w := start(t, openDB(t), Place{}), start(t, openDB(t), Place{}), start(t, openDB(t), Place{})
 			mustConnect(t, a, "a", w)
 			older := snapshot(t, w)
@@ -238,7 +238,7 @@ func TestVoterThatHasLostAVoteStops(t *testing.T) {
 }
 
 func TestMoveIsNotConfirmedWhileTheOriginalHasLeases(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
 		a, w := start(t, openDB(t), Place{Machine: "x"}), start(t, openDB(t), Place{})
 		mustConnect(t, a, "a", w)
 		clone := start(t, snapshot(t, a), Place{Machine: "y"})

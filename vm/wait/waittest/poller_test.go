@@ -3,8 +3,9 @@ package waittest
 import (
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"vmctl/store/bubbletest"
 )
 
 // recorder notes a failure instead of failing the test.
@@ -26,7 +27,7 @@ func TestPoller(t *testing.T) {
 		{6 * time.Second, 6 * time.Second, "", ""},
 		{time.Hour, 6 * time.Second, "timed out after 5s waiting for: the guest", "timed out after 5s: down at 6s"},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		bubbletest.Test(t, func(t *testing.T) {
 			r, began := &recorder{TB: t}, time.Now()
 			poller.Until(r, "the guest", func() bool { return time.Since(began) >= test.readyAfter })
 			if r.failure != test.until || time.Since(began) != test.took {

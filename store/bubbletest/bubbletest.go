@@ -1,0 +1,45 @@
+package bubbletest
+
+import (
+	"runtime"
+	"sync"
+	"testing"
+	"testing/synctest"
+)
+
+// Test is synctest.Test, made safe for the race detector.
+func Test(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	if underRace {
+		bubbles.enter()
+		defer bubbles.leave()
+	}
+	synctest.Test(t, test)
+}
+
+var bubbles processorLimit
+
+// processorLimit keeps GOMAXPROCS at one from the first of several parallel tests to the last.
+type processorLimit struct {
+	mu      sync.Mutex
+	holders int
+	former  int
+}
+
+func (l *processorLimit) enter() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.holders == 0 {
+		l.former = runtime.GOMAXPROCS(1)
+	}
+	l.holders++
+}
+
+func (l *processorLimit) leave() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.holders--
+	if l.holders == 0 {
+		runtime.GOMAXPROCS(l.former)
+	}
+}
