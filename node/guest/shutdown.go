@@ -8,6 +8,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/task"
@@ -139,6 +140,20 @@ func (pw *Power) EarlierStopWarnings() []string {
 		return nil
 	}
 	return pw.failoverWarning()
+}
+
+// RefuseIfStopMayBeUndone fails if a failover may still start the guest, after a short wait for the other voters.
+func (pw *Power) RefuseIfStopMayBeUndone(ctx context.Context, attempt string) error {
+	g := pw.guest
+	waiting, cancel := context.WithTimeout(ctx, stopConfirmTimeout)
+	defer cancel()
+	for g.IsOwner() && mayFailOver(g, pw.lease) {
+		if !wait.Sleep(waiting, recoveryInterval) {
+			return model.Errorf(model.Unreachable, "%s %s: %s that it must stay stopped, so a failover may start it again",
+				attempt, g.Name(), nobodyConfirms(g)).WithHint("Wait for that node, or give --force. The guest may then continue to run there.")
+		}
+	}
+	return nil
 }
 
 func (pw *Power) failoverWarning() []string {

@@ -121,6 +121,12 @@ func (r *Remover) removeInStep(ctx context.Context, g *guest.Guest, op *guest.Op
 	if err != nil {
 		return report, err
 	}
+	if !killIfRunning { // a restore would otherwise run beside the guest that the partner takes over
+		if err := g.Power.RefuseIfStopMayBeUndone(ctx, "remove"); err != nil {
+			return report, err
+		}
+		warnings = nil // the stop is confirmed by now
+	}
 	g.Operations.Cancel(operation.AddDisk)
 	if discardsEdits || g.Gate.CheckHeld() == nil {
 		err = r.storage.ClaimSharedDisksForRemoval(ctx, g, killIfRunning)

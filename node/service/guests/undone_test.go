@@ -109,3 +109,60 @@ func TestRemovalWarnsAfterAnUnconfirmedKill(t *testing.T) {
 		}
 	})
 }
+
+// A restore that followed such a removal would run beside the guest that the partner has taken over.
+func TestRemovalThatAFailoverMayUndoNeedsForce(t *testing.T) {
+	endProtection := func(s *agenttest.Site) {
+		s.A.WantRefusal(s.A.Set("web", "protection: {level: none}", false), api.Unreachable, "may be undone")
+	}
+	restartAgent := func(s *agenttest.Site) {
+		s.Inject(agenttest.AgentKill, "a")
+		s.Start("a")
+	}
+	for name, afterKill := range map[string][]func(*agenttest.Site){
+		"before the partner is missed": nil,
+		"without protection":           {endProtection},
+		"after a restart of the agent": {endProtection, restartAgent},
+	} {
+		t.Run(name, func(t *testing.T) {
+			agenttest.WithSite(t, 4, func(t *testing.T, s *agenttest.Site) {
+				spec := agenttest.Spec("web", specs.ProtectRestart)
+				spec.Protection.ReplicaOn = "b"
+				id := s.A.MustRun(spec)
+				time.Sleep(10 * time.Second)
+
+				// The owner keeps etcd, while the partner and the witness take the guest over.
+				for _, near := range []string{"a", "c"} {
+					s.CutLink(near, "b")
+					s.CutLink(near, "d")
+				}
+				s.Must(s.A.Do("web", api.Kill))
+				for _, step := range afterKill {
+					step(s)
+				}
+				s.A.WantRefusal(s.A.Client.Remove(t.Context(), "web", false), api.Unreachable, "node b")
+
+				time.Sleep(10 * time.Second)
+				execution, isExecuting := s.QEMU.Execution(id)
+				if !isExecuting || execution.Host != "b" {
+					t.Errorf("the partner has not taken the guest over: %+v", execution)
+				}
+			})
+		})
+	}
+}
+
+func TestGuestThatCannotFailOverIsRemovedWithoutItsPartner(t *testing.T) {
+	agenttest.WithSite(t, 3, func(t *testing.T, s *agenttest.Site) {
+		spec := agenttest.Spec("web", specs.ProtectRestart)
+		spec.Protection.ReplicaOn = "b"
+		s.A.MustRun(spec)
+		time.Sleep(10 * time.Second)
+
+		s.Inject(agenttest.PowerCut, "b")
+		time.Sleep(10 * time.Second)
+		s.Must(s.A.Set("web", "protection: {level: none}", false))
+		s.Must(s.A.Do("web", api.Kill))
+		s.Must(s.A.Client.Remove(t.Context(), "web", false))
+	})
+}

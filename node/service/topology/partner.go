@@ -238,7 +238,16 @@ func (t *grown) CheckDrainable(ctx context.Context) error {
 }
 
 func (t *grown) NeedsPartnerForRemoval(g *guest.Guest) bool {
-	return g.HasConfiguredProtection() && !t.Peers.IsExpelled(t.Peers.PartnerOf(g.ID))
+	if t.Peers.IsExpelled(t.Peers.PartnerOf(g.ID)) {
+		return false
+	}
+	if g.HasConfiguredProtection() {
+		return true
+	}
+
+	// The guest stays bound to its third vote, and may fail over, until another voter knows that its protection has ended.
+	core, err := t.core.GuestStatus(context.Background(), g.ID)
+	return err != nil || len(core.Guests) == 1 && core.Guests[0].Bound != ""
 }
 
 // PrepareDestination sends a protected guest to its replica, if it can.
