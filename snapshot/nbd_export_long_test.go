@@ -67,6 +67,7 @@ func TestReadsFromABucket(t *testing.T) {
 func TestReadAfterLongOutage(t *testing.T) {
 	l := &exportFixture{t: t, storeDir: filepath.Join(t.TempDir(), "place")}
 	l.createSnapshot()
+	bubbletest.Prepare(repository.PrepareCoders)
 	bubbletest.Test(t, func(t *testing.T) {
 		ctx, end := context.WithTimeout(t.Context(), 10*time.Minute)
 		defer end()

@@ -187,6 +187,7 @@ func runFromSnapshot(t *testing.T, setBacking func(image, socket string) error) 
 func TestReadsWaitForBackend(t *testing.T) {
 	l := &exportFixture{t: t, storeDir: filepath.Join(t.TempDir(), "place")}
 	l.createSnapshot()
+	bubbletest.Prepare(repository.PrepareCoders)
 	bubbletest.Test(t, func(t *testing.T) {
 		ctx, end := context.WithCancel(t.Context())
 		began, outage := time.Now(), 3*time.Second

@@ -17,6 +17,16 @@ func Test(t *testing.T, test func(*testing.T)) {
 	synctest.Test(t, test)
 }
 
+// Prepare calls create outside any bubble, with the GOMAXPROCS that bubbles will have. It is for shared objects that depend
+// on that number, and whose channels must not belong to one bubble.
+func Prepare(create func()) {
+	if underRace {
+		bubbles.enter()
+		defer bubbles.leave()
+	}
+	create()
+}
+
 var bubbles processorLimit
 
 // processorLimit keeps GOMAXPROCS at one from the first of several parallel tests to the last.

@@ -30,6 +30,17 @@ func TestManyGoroutinesFireTimersAtOnce(t *testing.T) {
 	})
 }
 
+func TestPrepareSeesTheProcessorsOfABubble(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(4))
+	var prepared int
+	Prepare(func() { prepared = runtime.GOMAXPROCS(0) })
+	Test(t, func(t *testing.T) {
+		if got := runtime.GOMAXPROCS(0); got != prepared {
+			t.Errorf("GOMAXPROCS is %d in the bubble, but was %d for Prepare", got, prepared)
+		}
+	})
+}
+
 func TestProcessorsReturnWithTheLastBubble(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(4))
 	var limit processorLimit

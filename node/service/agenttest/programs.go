@@ -8,6 +8,7 @@ import (
 	"vmctl/node/service/components"
 	"vmctl/node/transport"
 	"vmctl/snapshot/repository"
+	"vmctl/store/bubbletest"
 	"vmctl/vm/boottime"
 	"vmctl/vm/specs"
 )
@@ -24,7 +25,7 @@ var programs Programs
 // Register is called before any test begins.
 func Register(p Programs) {
 	programs = p
-	repository.PrepareCoders()
+	bubbletest.Prepare(repository.PrepareCoders)
 }
 
 // Settings are those of an agent's config file.
