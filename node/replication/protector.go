@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"vmctl/node/events"
@@ -63,7 +64,7 @@ func (s *protectorKeeper) stopMirror(ctx context.Context) error {
 	if err == nil {
 		err = protector.StopDiskMirrors(ctx)
 	}
-	if err != nil && ctx.Err() == nil {
+	if err != nil && ctx.Err() == nil && !errors.Is(err, state.ErrNotOwned) {
 		s.host.Journal.Record(events.Alarm, "mirror-stays", s.guest.Name(), "cannot stop the disk mirrors: "+err.Error())
 	}
 	return err

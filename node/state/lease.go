@@ -113,13 +113,23 @@ func (g *Guest) OutdatePeerReplicaAsync(leaseCore LeaseEventSink) {
 	g.requestReplicaState(leaseCore, false)
 }
 
-// OutdatePeerReplica marks the partner's replica outdated and waits until that is durable.
+// OutdatePeerReplica marks the partner's replica outdated and waits until that is durable. It fails with ErrNotOwned
+// once this node has lost the guest, because the lease core answers only the owner of that epoch.
 func (g *Guest) OutdatePeerReplica(ctx context.Context, leaseCore LeaseEventSink) error {
 	if g.State().detached {
 		return nil
 	}
 	epoch := g.requestReplicaState(leaseCore, false)
-	if err := g.Await(ctx, func(s *State) bool { return s.detached && s.epoch == epoch }); err != nil {
+	var isOutdated bool
+	err := g.Await(ctx, func(s *State) bool {
+		isOutdated = s.detached && s.epoch == epoch
+		isLost := s.epoch != epoch || (s.owner != "" && !s.IsOwner())
+		return isOutdated || isLost
+	})
+	if err == nil && !isOutdated {
+		err = ErrNotOwned
+	}
+	if err != nil {
 		return fmt.Errorf("mark the replica on %s outdated: %w", g.DescribePartner(), err)
 	}
 	return nil

@@ -1,11 +1,14 @@
 package state_test
 
 import (
+	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"vmctl/ha"
+	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/store/bubbletest"
 )
@@ -100,4 +103,39 @@ func TestAnswerFromBeforeResync(t *testing.T) {
 			t.Error("repeating a request has voided its answer")
 		}
 	})
+}
+
+// TestOutdatingEndsWithTheOwnership checks that nobody waits for an answer that the lease core gives only to the owner.
+// The caller may hold the step lock, which every command on the guest needs.
+func TestOutdatingEndsWithTheOwnership(t *testing.T) {
+	cases := map[string]struct{ before, meanwhile func(*statetest.Guest) }{
+		"lost before":    {before: func(g *statetest.Guest) { g.SetOwner("b", 2) }},
+		"lost meanwhile": {meanwhile: func(g *statetest.Guest) { g.SetOwner("b", 2) }},
+		"lost and back": {meanwhile: func(g *statetest.Guest) {
+			g.SetOwner("b", 2)
+			g.TakeOver(ha.TakeOver{Epoch: 3})
+		}},
+	}
+	for name, c := range cases {
+		t.Run(name, func(t *testing.T) {
+			bubbletest.Test(t, func(t *testing.T) {
+				g := statetest.NewGuest(t, "a")
+				if c.before != nil {
+					c.before(g)
+				}
+				core := fakeCore(func(ha.ReplicaState) {
+					if c.meanwhile != nil {
+						c.meanwhile(g)
+					}
+				})
+
+				ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+				defer cancel()
+				err := g.OutdatePeerReplica(ctx, core)
+				if !errors.Is(err, state.ErrNotOwned) {
+					t.Errorf("OutdatePeerReplica returned %v, want ErrNotOwned", err)
+				}
+			})
+		})
+	}
 }
