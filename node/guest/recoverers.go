@@ -33,6 +33,9 @@ var ErrGaveUp = errors.New("its last step has failed")
 
 var errUnknownKind = fmt.Errorf("%w: it needs a later version of vmctl", ErrGaveUp)
 
+// errNoLongerDue means that a recoverer was not called, because the guest has changed during the wait for its step.
+var errNoLongerDue = errors.New("the recovery is no longer due")
+
 // Recoverers holds one recoverer for each kind. Each service registers its own before the recovery begins.
 type Recoverers struct {
 	ofGuest  map[operation.Kind]guestRecoverer
@@ -70,10 +73,16 @@ func Register[P operation.StoredParams[P]](all Recoverers, kind operation.Kind, 
 		return
 	}
 
+	if r.IsDue == nil {
+		r.IsDue = IsSettled
+	}
 	recoverRecord := func(ctx context.Context, g *Guest, op operation.Record) (isCompleted bool, _ error) {
 		if r.InOneStep {
 			g.steps.Lock()
 			defer g.steps.Unlock()
+			if !g.OwnedOperations().Has(op.Is) || !r.IsDue(g) { // the previous step may have been a switchover
+				return false, errNoLongerDue
+			}
 		}
 		return r.Recover(ctx, g, operation.As[P](op))
 	}
@@ -116,7 +125,8 @@ func (all Recoverers) accepts(kind operation.Kind, exists, takesParams bool) boo
 // Err returns the registrations that have failed. The agent must not start with any.
 func (all Recoverers) Err() error { return errors.Join(*all.mistakes...) }
 
-// Recover makes one attempt to complete or undo an operation on a guest, whether or not that is due. It leaves the operation stored.
+// Recover makes one attempt to complete or undo an operation on a guest, and leaves the operation stored. Only a recoverer with
+// InOneStep needs it to be due.
 func (all Recoverers) Recover(ctx context.Context, g *Guest, op operation.Record) (isCompleted bool, _ error) {
 	r, isKnown := all.ofGuest[op.Kind]
 	if !isKnown {

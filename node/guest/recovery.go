@@ -75,6 +75,9 @@ func (a *Manager) recoverOnGuest(ctx context.Context, g *Guest, o *Operation, r 
 		if err != nil {
 			defer o.setFinishing(false)
 		}
+		if errors.Is(err, errNoLongerDue) {
+			return notDue, nil
+		}
 		if err == nil || errors.Is(err, ErrGaveUp) {
 			g.Operations.takeInterrupted(op.Is)
 			if g.OwnedOperations().Has(op.Is) {
