@@ -196,8 +196,6 @@ func TestFullDisk(t *testing.T) {
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
-	stuck = dial(t, shop, addr, dir)
-	stuck.seq = 1 << 20
 	stuck.heartbeat(t, manyGuests(t, dir, rev)...)
 	if n := log.count("votes are stored again"); n != 1 {
 		t.Errorf("the alarm was cleared %d times, want 1", n)

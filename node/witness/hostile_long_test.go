@@ -32,11 +32,10 @@ func TestConnectionAndBufferLimits(t *testing.T) {
 	healthy := dial(t, good, addr, dir)
 	var links []*voter
 	for i := range maxLinks + 2 {
-		links = append(links, dial(t, joinNode(t, evil, fmt.Sprint("n", i)), addr, dir))
-	}
-	for i, v := range links {
+		v := dial(t, joinNode(t, evil, fmt.Sprint("n", i)), addr, dir)
+		links = append(links, v)
 		if i < maxLinks {
-			v.heartbeat(t)
+			v.heartbeat(t) // only a reply shows that the witness has counted the connection
 		} else if !v.isDisconnected() {
 			t.Errorf("connection %d exceeds the per-cluster limit but was served", i+1)
 		}

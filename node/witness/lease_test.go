@@ -30,6 +30,8 @@ type voter struct {
 	seq  uint64
 }
 
+// dial returns before the witness has registered the connection. Of two connections on which it has not yet
+// replied, it may take either for the later one.
 func dial(t *testing.T, id *transport.TLSIdentity, addr, dir string) *voter {
 	t.Helper()
 	conn, err := id.Dial(t.Context(), remote(t, addr, dir), lease.ConnectionPurpose, "", lease.ConnOptions())
