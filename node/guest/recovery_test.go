@@ -2,6 +2,8 @@ package guest
 
 import (
 	"context"
+	"log/slog"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -21,6 +23,8 @@ func TestRecoveryChecksAgainInItsStep(t *testing.T) {
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
 			g := newTestGuest(t, "a")
+			var logged strings.Builder
+			g.host.Log = slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelWarn}))
 			manager := &Manager{host: g.host}
 			bubbletest.Test(t, func(t *testing.T) {
 				g.WakeWaiters() // replaces the channel that waiters block on with one of the bubble
@@ -57,6 +61,9 @@ func TestRecoveryChecksAgainInItsStep(t *testing.T) {
 				}
 				if g.Activity().Has(func(h operation.Holder) bool { return h.IsFinishing }) && !hasRun {
 					t.Error("requests keep waiting for a recovery that is not running")
+				}
+				if logged.Len() > 0 {
+					t.Errorf("nothing has failed, but the log has a warning: %s", &logged)
 				}
 			})
 		})
