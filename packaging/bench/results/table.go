@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 )
 
 // Dir holds the published tables, relative to the root of the repository.
@@ -63,9 +64,19 @@ func (t *Table) records(version string) ([][]string, error) {
 		if len(row) != len(t.Columns) {
 			return nil, fmt.Errorf("the table %s has %d columns, but the row %q", t.Name, len(t.Columns), row)
 		}
-		records = append(records, slices.Concat(row, []string{version}))
+		records = append(records, slices.Concat(row, []string{withoutCommit(version)}))
 	}
 	return records, nil
+}
+
+// withoutCommit removes the stamp that `go build` gives a development build and `go run` does not,
+// so that all tables name such a build alike.
+func withoutCommit(version string) string {
+	release, _, stamped := strings.Cut(version, "+dev.")
+	if stamped {
+		return release + "+dev"
+	}
+	return version
 }
 
 // Path returns the path of a table's file.
