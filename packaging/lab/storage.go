@@ -64,6 +64,10 @@ func (h *Host) clearRAM() error {
 	if err := unix.Unmount(h.ram, unix.MNT_DETACH); err != nil {
 		return fmt.Errorf("empty the memory of host %s: %w", h.Name, err)
 	}
+	// A container's copy of the mount would keep the memory. Removing the mount point detaches all copies.
+	if err := os.RemoveAll(h.ram); err != nil {
+		return fmt.Errorf("empty the memory of host %s: %w", h.Name, err)
+	}
 	return h.mountSmall(h.ram, h.ramSize)
 }
 
