@@ -23,7 +23,7 @@ bench-witness: ## one witness for many clusters
 bench-guard: ## the delay of a freeze
 	go test -tags long -count=1 -timeout 30m -v -run '^TestLastTick$$' ./vm/guard -deadline.n=120 -deadline.claim=1ms
 
-# Time from a power cut to the guest's first reply, for vmctl and Pacemaker in turns: half an hour.
+# Time from a power cut to the guest's first reply, for vmctl and Pacemaker in turns: twenty minutes.
 # FAILOVER="-append -for 8m" does a part of it and keeps the samples.
 FAILOVER ?=
 .PHONY: bench-failover
