@@ -28,6 +28,12 @@ func TestUpgradeFromTheThirdRelease(t *testing.T) {
 	upgradeHostByHost(releasedTestbed(t, lab.ThirdRelease))
 }
 
+func TestUpgradeFromTheFourthRelease(t *testing.T) {
+	upgradeHostByHost(releasedTestbed(t, lab.FourthRelease))
+}
+
+func TestRepositoriesOfTheFourthRelease(t *testing.T) { restoreFromRelease(t, lab.FourthRelease) }
+
 func TestRepositoriesOfTheThirdRelease(t *testing.T) { restoreFromRelease(t, lab.ThirdRelease) }
 
 func TestRepositoriesOfTheSecondRelease(t *testing.T) { restoreFromRelease(t, lab.SecondRelease) }

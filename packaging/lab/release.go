@@ -21,20 +21,27 @@ const (
 	SecondRelease ReleaseCommit = "74ae0454"
 	ThirdRelease  ReleaseCommit = "00eeec51"
 	FourthRelease ReleaseCommit = "28c364a8"
+	FifthRelease  ReleaseCommit = "5e4c273a"
 )
 
 // LatestRelease is the release from which users upgrade to the current version. A test that needs a fault of a
 // release, or its lack of a feature, names that release instead.
-const LatestRelease = FourthRelease
+const LatestRelease = FifthRelease
 
 // Version returns the version number of the release, or "" if the commit is not a release.
 func (r ReleaseCommit) Version() string {
-	return map[ReleaseCommit]string{FirstRelease: "0.1.0", SecondRelease: "0.2.0", ThirdRelease: "0.3.0", FourthRelease: "0.4.0"}[r]
+	return map[ReleaseCommit]string{
+		FirstRelease:  "0.1.0",
+		SecondRelease: "0.2.0",
+		ThirdRelease:  "0.3.0",
+		FourthRelease: "0.4.0",
+		FifthRelease:  "0.5.0",
+	}[r]
 }
 
 // BuildVmctl builds the release's vmctl from the Git history in repoRoot, and caches it there.
 func (r ReleaseCommit) BuildVmctl(ctx context.Context, repoRoot string) (path string, err error) {
-	// The file VERSION of 0.4.0 says 0.3.0+dev, which an upgrade plan would take for the release before. The earlier
+	// The files VERSION of 0.4.0 and 0.5.0 name the release before, for which an upgrade plan would take them. The earlier
 	// releases lack this variable, so the linker ignores it.
 	ldflags := "-s -w -X vmctl/node/version.override=" + r.Version()
 	return r.build(ctx, repoRoot, "vmctl", `CGO_ENABLED=0 go build -trimpath -ldflags '`+ldflags+`' -o "$4" .`)

@@ -39,20 +39,24 @@ func TestUpgradeOfAPairInstallsEachRelease(t *testing.T) {
 	t.Log(a.run("apt-mark showhold | grep -q vmctl; dpkg-query -W tool | grep -qw 1; vmctl upgrade status"))
 }
 
-// TestUpgradePlanOfTheRelease has the real 0.4.0 begin a plan, which the current version must finish. In the other
-// tests, the current sources play that release too.
-func TestUpgradePlanOfTheRelease(t *testing.T) {
+func TestUpgradePlanOfTheRelease(t *testing.T) { finishPlanOf(t, lab.LatestRelease, "0.6.0") }
+
+func TestUpgradePlanOfTheFourthRelease(t *testing.T) { finishPlanOf(t, lab.FourthRelease, "0.5.0") }
+
+// finishPlanOf has a real release begin a plan, which the current sources must finish as the version next. In the other
+// tests, they play every release.
+func finishPlanOf(t *testing.T, commit lab.ReleaseCommit, next string) {
 	needtest.Root(t)
 	needtest.Programs(t, "systemd-nspawn", "mmdebstrap", "gpg", "apt-ftparchive", "createrepo_c")
-	needtest.Commit(t, string(lab.FourthRelease))
+	needtest.Commit(t, string(commit))
 
-	released, err := lab.FourthRelease.BuildDeb(t.Context(), "../../..")
+	released, err := commit.BuildDeb(t.Context(), "../../..")
 	require(t, err)
 	s := formSite(t, newHostsWithPackage(t, 2, released))
 	checkConnection := s.holdConnection()
 
-	s.hosts[1].run(startUpgrade + "--to 0.5.0")
-	s.await(s.hosts[0], "finished", "a 0.5.0", "b 0.5.0")
+	s.hosts[1].run(startUpgrade + "--to " + next)
+	s.await(s.hosts[0], "finished", "a "+next, "b "+next)
 	checkConnection()
 }
 

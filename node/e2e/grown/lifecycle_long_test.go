@@ -219,6 +219,8 @@ func TestSettingsInQuickSuccession(t *testing.T) {
 
 func TestUpgradeOfACluster(t *testing.T) { upgradeCluster(t, lab.LatestRelease) }
 
+func TestUpgradeOfAClusterOfTheFourthRelease(t *testing.T) { upgradeCluster(t, lab.FourthRelease) }
+
 func TestUpgradeOfAClusterOfTheThirdRelease(t *testing.T) { upgradeCluster(t, lab.ThirdRelease) }
 
 // upgradeCluster upgrades a cluster of a release, whose guest has a disk in a pool, one node at a

@@ -11,11 +11,11 @@ import (
 	"vmctl/store/needtest"
 )
 
-// TestNewSettingsWithTheLatestRelease has a site of that release receive and promote a guest with settings that it does not know.
-func TestNewSettingsWithTheLatestRelease(t *testing.T) {
-	needtest.Commit(t, string(lab.LatestRelease))
+// TestNewSettingsWithTheFourthRelease has a site of that release receive and promote a guest with settings that it does not know.
+func TestNewSettingsWithTheFourthRelease(t *testing.T) {
+	needtest.Commit(t, string(lab.FourthRelease))
 	w := newEmptyWorld(t, 3)
-	released, err := lab.LatestRelease.BuildVmctl(t.Context(), repoRoot)
+	released, err := lab.FourthRelease.BuildVmctl(t.Context(), repoRoot)
 	w.must(err)
 	w.hq.SetAgentBinary(released)
 	w.must(w.FormCluster(t.Context()))
