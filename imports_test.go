@@ -123,10 +123,13 @@ func layerOf(importPath string) (layer string, known bool) {
 	return "", false
 }
 
+// serviceFixtures are the packages of higher layers that the services' tests share.
+var serviceFixtures = []string{"vmctl/node/service/agenttest", "vmctl/node/nodetest", "vmctl/node/cli/clitest"}
+
 // checkImport returns why package from must not import package to, or "" if the import is allowed.
 // Test files have two more rights: they may import other layers of the same level, and this
 // module's packages that allowedImporters restricts. They still must not import a higher layer, except
-// for the fixture that the services' tests share.
+// for serviceFixtures.
 func checkImport(from, to string, test bool) string {
 	layer, known := layerOf(from)
 	if !known {
@@ -154,7 +157,7 @@ func checkImport(from, to string, test bool) string {
 		return from + " imports " + to + ": the core must not depend on a package at the edge"
 	case layer == target, layerLevels[target] < layerLevels[layer], test && layerLevels[target] == layerLevels[layer]:
 		return ""
-	case test && (target == "node/service/agenttest" || target == "node/nodetest") && within(from, "vmctl/node/service"):
+	case test && slices.Contains(serviceFixtures, to) && within(from, "vmctl/node/service"):
 		return ""
 	}
 	return from + " imports " + to + ": a package may import only from its own layer or a lower one"
@@ -258,6 +261,8 @@ func TestCheckImport(t *testing.T) {
 		{"vmctl/node/service", "vmctl/node/api", true, true},
 		{"vmctl/node/service/guests", "vmctl/node/service/agenttest", false, true},
 		{"vmctl/node/guest", "vmctl/node/service/agenttest", false, false},
+		{"vmctl/node/service/guests", "vmctl/node/cli/clitest", false, true},
+		{"vmctl/node/service/guests", "vmctl/node/cli", false, false},
 		{"vmctl/node/metrics", "vmctl/node/api", true, true},
 		{"vmctl/packaging/lab", "vmctl/node/api", true, true},
 		{"vmctl/node/guest", "vmctl/node/api", false, false},

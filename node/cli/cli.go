@@ -39,7 +39,19 @@ func Main(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 		}
 		return 0
 	}
-	return reportError(redactArgSecrets(runApp(ctx, app, args), args), stderr)
+	return runAndReport(ctx, app, args)
+}
+
+// RunWithAgent is like Main for a caller that has its own connection to the agent. It leaves signals to the caller, and reads no input.
+func RunWithAgent(ctx context.Context, agent *api.Client, args []string, stdout, stderr io.Writer) int {
+	app := newApp(strings.NewReader(""), stdout, stderr)
+	app.Metadata = map[string]any{clientKey: agent}
+	return runAndReport(ctx, app, args)
+}
+
+func runAndReport(ctx context.Context, app *cli.App, args []string) int {
+	err := runApp(ctx, app, args)
+	return reportError(redactArgSecrets(err, args), app.ErrWriter)
 }
 
 // runApp answers a request for help before anything is parsed, so that a half-typed command can neither fail nor run.
