@@ -26,16 +26,22 @@ func wantedMembers(hosts int) int {
 
 // HasQuorumWithout reports whether a majority of the embedded etcd's members would be reachable after a node's removal.
 func HasQuorumWithout(roster *records.Roster, node string, silence func(node string) time.Duration) bool {
-	members, reachable := 0, 0
+	reachable, voters := countVoters(roster, node, silence)
+	return roster.External != nil || 2*reachable > voters
+}
+
+// countVoters counts the voting members, apart from that of one node.
+func countVoters(roster *records.Roster, except string, silence func(node string) time.Duration) (reachable, all int) {
 	for _, m := range roster.Etcd {
-		if m.Learner || m.Node == node {
+		if m.Learner || m.Node == except {
 			continue
 		}
-		if members++; silence(m.Node) == 0 && roster.Has(m.Node) && !roster.IsOfFormerHost(m) {
+		all++
+		if silence(m.Node) == 0 && roster.Has(m.Node) && !roster.IsOfFormerHost(m) {
 			reachable++
 		}
 	}
-	return roster.External != nil || 2*reachable > members
+	return reachable, all
 }
 
 // brokenTimeout is how long a member on a reachable host may fail to answer before it is replaced,
@@ -56,12 +62,16 @@ func planMembers(roster *records.Roster, leader string, failures map[string]int,
 			spare = host.Name
 		}
 	}
+	// Without a spare host, a lost member is still worth removing if that lets etcd survive another loss.
+	reachable, voters := countVoters(roster, "", silence)
+	mayRemoveLost := spare != "" || (reachable >= 3 && 2*(reachable-1) <= voters)
+
 	surplus, isLearning := "", false
 	for _, m := range roster.Etcd {
 		if m.Node == leader {
 			continue
 		}
-		isLost := silence(m.Node) > 0 && spare != "" && (m.Learner || silence(m.Node) > roster.ReprotectAfter)
+		isLost := silence(m.Node) > 0 && mayRemoveLost && (m.Learner || silence(m.Node) > roster.ReprotectAfter)
 		if !roster.Has(m.Node) || roster.IsOfFormerHost(m) || isLost || silence(m.Node) == 0 && broken(m.Node) > brokenTimeout {
 			return memberChange{remove: m.Node}
 		}
@@ -79,9 +89,18 @@ func planMembers(roster *records.Roster, leader string, failures map[string]int,
 }
 
 const (
-	memberCheckInterval = time.Second
-	// steadyCheckInterval applies while nothing has to be done.
+	memberCheckInterval = 500 * time.Millisecond
+	// steadyCheckInterval applies while nothing is known to need a change.
 	steadyCheckInterval = 10 * time.Second
+)
+
+// stepResult says when the next step is due.
+type stepResult int
+
+const (
+	stepSteady  stepResult = iota // at the next routine check
+	stepWaiting                   // in the next round
+	stepChanged                   // at once
 )
 
 // maintainMembers adds, promotes and replaces etcd's members, one at a time. Only the host of etcd's
@@ -90,49 +109,66 @@ func (r *Registry) maintainMembers(ctx context.Context) {
 	answered, failures := map[records.EtcdMember]time.Time{}, map[string]int{}
 	var checked *records.Roster
 	var checkedAt time.Time
-	task.Every(ctx, memberCheckInterval, func() {
+	step := func() (result stepResult) {
 		roster := r.Cluster.Roster()
 		config, isMember := r.memberConfig(roster)
-		if !isMember || roster == checked && time.Since(checkedAt) < steadyCheckInterval {
-			return
+		isChecked := roster == checked && time.Since(checkedAt) < steadyCheckInterval
+		if !isMember || (isChecked && !r.isChangeDue(roster)) {
+			return stepSteady
 		}
-		steady := true
+
 		err := r.do(ctx, roster, func(ctx context.Context, s session) error {
 			status, err := s.Status(ctx, config.ClientURL)
 			if err != nil || status.Leader != status.Header.MemberId {
 				clear(answered)
 				return nil
 			}
-			steady, err = r.stepMembers(ctx, s, roster, answered, failures)
+			result, err = r.stepMembers(ctx, s, roster, answered, failures)
 			return err
 		})
 		if err != nil {
 			r.Log.Debug("cannot change etcd's members yet", "error", err)
-		} else if steady {
+			return stepWaiting
+		}
+		if result == stepSteady {
 			checked, checkedAt = roster, time.Now()
 		}
+		return result
+	}
+
+	task.Every(ctx, memberCheckInterval, func() {
+		for result := stepChanged; result == stepChanged; {
+			result = step()
+		}
 	})
+}
+
+// isChangeDue asks neither etcd nor another node, so that every member can watch for the moment at which a host counts as lost.
+func (r *Registry) isChangeDue(roster *records.Roster) bool {
+	isLearning := slices.ContainsFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Learner })
+	neverBroken := func(string) time.Duration { return 0 }
+	return isLearning || planMembers(roster, r.Node, nil, r.Silence, neverBroken) != memberChange{}
 }
 
 // stepMembers takes one step. A change goes to etcd's own member list first and to the roster second,
 // so the first part repairs an interrupted change.
 func (r *Registry) stepMembers(
 	ctx context.Context, s session, local *records.Roster, answered map[records.EtcdMember]time.Time, failures map[string]int,
-) (steady bool, _ error) {
+) (stepResult, error) {
 	roster, _, err := s.readRoster(ctx, local)
 	if err != nil {
-		return false, err
+		return stepWaiting, err
 	}
 	list, err := s.MemberList(ctx)
 	if err != nil {
-		return false, err
+		return stepWaiting, err
 	}
 	actual := map[string]*etcdserverpb.Member{} // by node
 	for _, member := range list.Members {
 		i := slices.IndexFunc(roster.Etcd, func(m records.EtcdMember) bool { return slices.Contains(member.PeerURLs, peerURL(m.Addr)) })
 		if i < 0 {
 			_, err := s.MemberRemove(ctx, member.ID)
-			return false, err
+			return stepChanged, err
 		}
 		actual[roster.Etcd[i].Node] = member
 	}
@@ -140,19 +176,20 @@ func (r *Registry) stepMembers(
 	for _, m := range roster.Etcd {
 		switch member := actual[m.Node]; {
 		case member == nil:
-			return false, r.setMember(ctx, m.Node, nil)
+			return stepChanged, r.setMember(ctx, m.Node, nil)
 		case member.IsLearner:
 			_, err := s.MemberPromote(ctx, member.ID) // refused until the learner has caught up
-			if learning = true; err == nil {
-				return false, nil
+			if err == nil {
+				return stepChanged, nil
 			}
+			learning = true
 		case m.Learner:
 			m.Learner = false
-			return false, r.setMember(ctx, m.Node, &m)
+			return stepChanged, r.setMember(ctx, m.Node, &m)
 		}
 	}
 	if !roster.Has(r.Node) { // this host was removed, so another one must remove its member
-		return false, r.handOverLeadership(ctx, roster, actual)
+		return stepWaiting, r.handOverLeadership(ctx, roster, actual)
 	}
 	change := planMembers(roster, r.Node, failures, r.Silence, func(node string) time.Duration {
 		m := roster.Etcd[slices.IndexFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == node })]
@@ -179,8 +216,12 @@ func (r *Registry) stepMembers(
 			r.Log.Info("adding an etcd member", "node", change.add)
 			err = r.setMember(ctx, m.Node, &m)
 		}
+	case learning:
+		return stepWaiting, nil
+	default:
+		return stepSteady, nil
 	}
-	return change == memberChange{} && !learning, err
+	return stepChanged, err
 }
 
 // setMember replaces a node's etcd member in the roster, or deletes it if member is nil.

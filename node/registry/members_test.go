@@ -24,6 +24,10 @@ func TestPlanMembers(t *testing.T) {
 		"a rebooting host keeps its member":     {hosts: "abcd", members: "abc", silence: durations{"b": time.Minute}},
 		"a lost host loses it":                  {hosts: "abcd", members: "abc", silence: durations{"b": time.Hour}, want: memberChange{remove: "b"}},
 		"unless no host could replace it":       {hosts: "abc", members: "abc", silence: durations{"b": time.Hour}},
+		"five members can spare one":            {hosts: "abcdefg", members: "abcde", silence: durations{"b": time.Hour, "f": 1, "g": 1}},
+		"but not two, so they shrink": {
+			hosts: "abcdefg", members: "abcde", silence: durations{"b": time.Hour, "c": 1, "f": 1, "g": 1}, want: memberChange{remove: "b"},
+		},
 		"a removed host loses it":               {hosts: "acd", members: "abc", want: memberChange{remove: "b"}},
 		"a damaged member is replaced":          {hosts: "abc", members: "abc", broken: durations{"c": time.Hour}, want: memberChange{remove: "c"}},
 		"a surplus is taken from a silent host": {hosts: "abcdef", members: "abcde", silence: durations{"d": time.Second}, want: memberChange{remove: "d"}},

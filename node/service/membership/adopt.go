@@ -222,6 +222,6 @@ func (a *Adopter) configure(ctx context.Context, change func(*ha.ClusterConfig))
 func NewRegistry(base service.Base, etcd registry.Etcd, adopter *Adopter) *registry.Registry {
 	return &registry.Registry{
 		Node: base.Node, Dir: filepath.Join(base.StateDir, "etcd"), Etcd: etcd, Log: base.Log,
-		Cluster: base.Peers.Members, Adopt: adopter.AdoptRoster, Silence: base.Peers.Absence,
+		Cluster: base.Peers.Members, Adopt: adopter.AdoptRoster, Silence: memberAbsence(base),
 	}
 }

@@ -2,10 +2,12 @@ package membership
 
 import (
 	"context"
+	"math"
 	"slices"
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/service"
 	"vmctl/node/task"
 )
 
@@ -44,4 +46,21 @@ func (s *Service) MaintainEtcd(ctx context.Context) {
 			s.Log.Info("cannot maintain etcd; will retry", "error", err)
 		}
 	})
+}
+
+// memberAbsence returns for how long a host counts as lost to etcd. Its member waits for it no longer than its replicas do.
+func memberAbsence(base service.Base) func(node string) time.Duration {
+	return func(node string) time.Duration {
+		absence := base.Peers.Absence(node)
+		if absence == 0 {
+			return 0
+		}
+
+		isAllPlanned := base.Self.IsDown() || base.Guests.PlacementHold() != "" // the site shuts down, or is being upgraded
+		wasShutDown := base.Peers.Monitor.MemberState(node) == api.MemberDown && !isAllPlanned
+		if wasShutDown || base.Peers.Monitor.DrainsReplicas(node) {
+			return math.MaxInt64
+		}
+		return absence
+	}
 }
