@@ -96,7 +96,7 @@ func TestOutcomes(t *testing.T) {
 		},
 		"a vote that shuts down": {func(s *Site, _ *Guest) { s.Hosts[2].ShutDown = true }, powerA, StaysDown, "vote c was shut down", true, false},
 		"and then the partner":   {func(s *Site, _ *Guest) { s.Hosts[2].ShutDown = true }, powerB, Halts, "no voter would be left", true, false},
-		"etcd's only member":     {func(s *Site, _ *Guest) { s.Etcd = s.Etcd[:1] }, powerA, Resumes, "etcd would have no quorum", false, true},
+		"etcd's only member":     {func(s *Site, _ *Guest) { s.Etcd = s.Etcd[:1] }, powerA, Resumes, "etcd would have no quorum", false, false},
 		"one file server":        {func(_ *Site, g *Guest) { g.CommonStorage = "nas has both" }, Failure{Disk, "a"}, Pauses, "nas has both", true, false},
 		"shared storage":         {func(_ *Site, g *Guest) { g.SharedPools = []string{"san"} }, Failure{Disk, "a"}, Boots, "shared storage", false, true},
 		"a single bridge":        {func(_ *Site, g *Guest) { g.Paths = g.Paths[1:] }, Failure{Uplink, "a"}, Isolated, "the same bridge", false, true},

@@ -232,7 +232,7 @@ func (g subject) missingLabel() string {
 
 // etcdNote says what the guest loses with etcd's quorum. No failover needs that quorum, but a new replica does.
 func (g subject) etcdNote(failed string) string {
-	if !g.hasLevel() || g.site.HasQuorumWithout(failed) {
+	if !g.hasLevel() || g.site.hasQuorumWithout(failed) {
 		return ""
 	}
 	return "; it would get no new replica, because etcd would have no quorum"

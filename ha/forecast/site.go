@@ -17,6 +17,8 @@ type Site struct {
 	HasWitness bool
 	Grown      bool
 	Etcd       []string // the hosts of etcd's voting members; empty in a pair, and with an external etcd
+	// IsEtcdDown is set if etcd does not answer, whatever the hosts of its members do.
+	IsEtcdDown bool
 }
 
 // Host holds the facts about one host.
@@ -146,17 +148,6 @@ func (s Site) host(name string) Host {
 		return s.Hosts[i]
 	}
 	return Host{Name: name}
-}
-
-// HasQuorumWithout reports whether the embedded etcd, if there is one, has a majority without the silent hosts and the named one.
-func (s Site) HasQuorumWithout(failed string) bool {
-	up := 0
-	for _, member := range s.Etcd {
-		if member != failed && !s.host(member).Silent {
-			up++
-		}
-	}
-	return len(s.Etcd) == 0 || 2*up > len(s.Etcd)
 }
 
 func rank(level ha.ProtectionLevel) int {

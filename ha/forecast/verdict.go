@@ -17,6 +17,8 @@ type Verdict struct {
 	Shortages []Shortage
 	// QuotesFirstRisk is set if Summary has the whole reason of Risks[0].
 	QuotesFirstRisk bool
+	// EtcdRisk says why the site could not protect its guests anew after a failure, although it has the hosts for that.
+	EtcdRisk string
 }
 
 // Judge puts every guest through every single failure that can touch it.
@@ -45,8 +47,11 @@ func (s Site) Judge() (v Verdict) {
 	case len(atRisk) > 0:
 		v.Summary = fmt.Sprintf("%d of %d protected guests have their full protection; %s", len(guests)-len(atRisk), len(guests),
 			headline(v.Risks[0].Guest, v.Risks[0].Reason, v.Risks[0].brief))
+	case s.etcdRisk() != "":
+		v.EtcdRisk = s.etcdRisk()
+		v.Summary = v.EtcdRisk
 	default:
-		v.Protected, v.Summary = true, describeProtection(guests)
+		v.Protected, v.Summary = true, describeProtection(guests)+s.lastHostsNote()
 	}
 	v.QuotesFirstRisk = len(v.Risks) > 0 && strings.HasSuffix(v.Summary, v.Risks[0].Sentence())
 	return v

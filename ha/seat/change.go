@@ -74,16 +74,24 @@ func (n *Node) Promote(now ha.Time, request ha.Promote, survey Survey) Output {
 	if !live || s.ID != id {
 		return refusal(s.Partner, request, "this host has no current replica of the guest")
 	}
-	if reason := survey.objection(n.setup.Self, id); reason != "" && n.mutant != mutantPromoteInPair {
+	if reason := survey.objection(n.setup.Self, id, s.Record); reason != "" && n.mutant != mutantPromoteInPair {
 		return refusal(s.Partner, request, reason)
-	}
-	if next := s.Record.NextStandby; s.Record.Owner != n.setup.Self && next != "" && slices.Contains(survey.Members, next) {
-		return refusal(s.Partner, request, fmt.Sprintf("the guest's replica has moved to %s; promote it there", next))
 	}
 	return n.step(now, input{s.Partner, request})
 }
 
-func (s Survey) objection(self ha.NodeID, id ID) string {
+// Allows reports whether Promote would accept the survey for a seat, and whether the hosts in Off must be expelled for that.
+func (s Survey) Allows(self ha.NodeID, id ID, record ha.GuestRecord) (isAllowed, needsExpulsion bool) {
+	if s.objection(self, id, record) == "" {
+		return true, false
+	}
+
+	s.Members = slices.DeleteFunc(slices.Clone(s.Members), func(member ha.NodeID) bool { return slices.Contains(s.Off, member) })
+	isAllowed = s.objection(self, id, record) == ""
+	return isAllowed, isAllowed
+}
+
+func (s Survey) objection(self ha.NodeID, id ID, record ha.GuestRecord) string {
 	if !slices.Contains(s.Members, self) {
 		return "this host is not a member of the cluster"
 	}
@@ -96,8 +104,11 @@ func (s Survey) objection(self ha.NodeID, id ID) string {
 			return fmt.Sprintf("%s does not answer and may run the guest; power that host off, then confirm it", member)
 		case s.Reserved == nil || *s.Reserved != id.Number:
 			return fmt.Sprintf("the guest may have changed its pair, and %s would then run it again; "+
-				"start that host, or remove it with `vmctl cluster remove`, which may need a `vmctl cluster rebuild` first", member)
+				"start that host, or add --remove-off-hosts to remove it from the cluster for good", member)
 		}
+	}
+	if next := record.NextStandby; record.Owner != self && next != "" && slices.Contains(s.Members, next) {
+		return fmt.Sprintf("the guest's replica has moved to %s; promote it there", next)
 	}
 	return ""
 }

@@ -575,8 +575,9 @@ type ManualFailoverAdvice struct {
 	// run the guest. The text gives the evidence, and is empty if there is none.
 	CutOff string `json:"cut_off,omitempty"`
 	// Node is where the guest would run. AlsoOff names further nodes whose hosts must be powered off. RemovesHosts is set
-	// if the command removes all those nodes from the cluster.
+	// if the command removes all those nodes from the cluster. It rebuilds etcd for that, unless KeepsEtcd is set.
 	Node         string   `json:"node,omitempty"`
 	AlsoOff      []string `json:"also_off,omitempty"`
 	RemovesHosts bool     `json:"removes_hosts,omitempty"`
+	KeepsEtcd    bool     `json:"keeps_etcd,omitempty"`
 }

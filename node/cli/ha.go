@@ -12,6 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
+	"vmctl/node/registry"
 	"vmctl/vm/parse"
 )
 
@@ -247,7 +248,7 @@ func haWhy(c *cli.Context) error {
 			fmt.Fprintln(w)
 			printPromotionAdvice(w, *why.Promote)
 		} else if why.Fallback != nil {
-			fmt.Fprintf(w, "after `vmctl ha promote` the guest would start from %s\n", fallbackText(*why.Fallback))
+			fmt.Fprintf(w, "after a manual failover the guest would start from %s\n", fallbackText(*why.Fallback))
 		}
 		if why.Promote == nil {
 			fmt.Fprintln(w)
@@ -311,10 +312,10 @@ func removeOffHosts(c *cli.Context, guestName string, off []string) error {
 			silent = append(silent, m.Name)
 		}
 	}
-	if len(silent) > 0 && why.Promote.RemovesHosts {
+	if len(silent) > 0 && why.Promote.RemovesHosts && !why.Promote.KeepsEtcd {
 		if len(cluster.Etcd.URLs) > 0 {
 			return api.Errorf(api.Unreachable, "promote %s: the external etcd is unavailable", guestName).
-				WithHint("Repair it, or replace it with `vmctl cluster rebuild`.")
+				WithHint("Repair it, or replace it with an embedded one: `%s`.", registry.RebuildCommandLine(silent))
 		}
 		if _, err := client.Rebuild(c.Context, api.RebuildOptions{ConfirmOff: silent}); err != nil {
 			return err
@@ -411,7 +412,7 @@ func printPromotionAdvice(w io.Writer, promotions ...api.ManualFailoverAdvice) {
 	}
 	fmt.Fprintf(w, "\nDo not do this if %s is still running: two copies of a guest would write, and both would be damaged.\n", peer)
 	if slices.ContainsFunc(promotions, func(o api.ManualFailoverAdvice) bool { return o.RemovesHosts }) {
-		fmt.Fprintf(w, "etcd has no quorum, so the command removes %s from the cluster for good. "+
+		fmt.Fprintf(w, "etcd cannot rule out a newer replica elsewhere, so the command removes %s from the cluster for good. "+
 			"If you can switch the hosts on again, do that instead.\n\n", strings.Join(off, " and "))
 		return
 	}

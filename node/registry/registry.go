@@ -47,7 +47,7 @@ type Registry struct {
 	Cluster Membership
 	// Adopt offers the node a newer roster.
 	Adopt func(context.Context, *records.Roster) error
-	// Silence returns for how long a node has been unreachable, or 0.
+	// Silence returns for how long a node has been unreachable, or 0. It is endless for a host that is not worth waiting for.
 	Silence func(node string) time.Duration
 	Log     *slog.Logger
 
@@ -175,8 +175,7 @@ func (r *Registry) do(ctx context.Context, roster *records.Roster, operation fun
 		err = fmt.Errorf("it has no quorum, or did not answer within %v", requestTimeout)
 	}
 	return model.Errorf(model.Unreachable, "etcd is unavailable: %v", err).
-		WithHint("Guests still run, start, stop and fail over. Start the hosts of etcd's members (see `vmctl cluster status`). " +
-			"If most of them are lost, use `vmctl cluster rebuild`.")
+		WithHint("Guests still run, start, stop and fail over. %s.", r.RepairAdvice())
 }
 
 func (s session) rosterKey() string { return s.prefix + "roster" }

@@ -61,7 +61,7 @@ func TestWithoutEtcd(t *testing.T) {
 	c.expectRefusal(c.B, "vm create other --memory 32M --disk size=16M", "etcd is unavailable")
 	c.run(c.Node("c"), "vm kill till")
 	c.run(c.Node("c"), "vm start till")
-	c.waitProtected()
+	c.waitProtectedButForEtcd()
 	c.expectShopOn(replica, c.powerCut(owner))
 	c.expectRefusal(replica, "cluster rebuild", "--confirm-off")
 	c.run(replica, "cluster rebuild --confirm-off "+owner.Name)
@@ -84,9 +84,26 @@ func TestSitePowerCut(t *testing.T) {
 		c.must(h.DeleteEtcdData())
 	}
 	c.powerOn(c.Nodes()...)
-	c.waitProtected()
+	c.waitProtectedButForEtcd()
 	c.run(c.B, "cluster rebuild")
 	c.waitForEtcd()
+	c.waitProtected()
+}
+
+// waitProtectedButForEtcd waits until every node reports that all guests would fail over, and that etcd is missing.
+func (c *cluster) waitProtectedButForEtcd() {
+	c.t.Helper()
+	_, err := c.WaitUntilProtected(c.t.Context(), c.guests, patience)
+	c.must(err)
+	c.eventually(func() error {
+		views, err := c.agreedViews()
+		for _, view := range views {
+			if view.Protected || len(view.Risks) > 0 || !strings.Contains(view.Summary, "etcd has no quorum") {
+				return fmt.Errorf("%s reports: %s", view.Node.Name, view.Summary)
+			}
+		}
+		return err
+	})
 }
 
 // TestPromoteOnAFormerReplica cuts off the replica's host until the guest has another replica. Its

@@ -10,6 +10,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/service"
 	"vmctl/node/state"
 )
 
@@ -54,7 +55,7 @@ func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confi
 		err = p.topology.Current().Promote(ctx, g, request, off)
 	}
 	if err != nil {
-		return api.VM{}, promoteError(g.Name(), partnerName, confirmPeerOff, p.Peers.WithVoterNames(api.AsError(err).Message), err)
+		return api.VM{}, p.promoteError(ctx, g, confirmPeerOff, err)
 	}
 	g.Secondary.Shared.ConfirmFormerOwnerOff(g.State().Epoch())
 	guestName = g.Name()
@@ -73,14 +74,23 @@ func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confi
 }
 
 // promoteError adds the guest's name and a hint to the lease core's refusal.
-func promoteError(name, partner string, confirmed bool, reason string, err error) error {
+func (p *Power) promoteError(ctx context.Context, g *guest.Guest, confirmed bool, err error) error {
 	e := *api.AsError(err)
-	e.Message = "promote " + name + ": " + reason
+	e.Message = "promote " + g.Name() + ": " + p.Peers.WithVoterNames(e.Message)
 	switch {
 	case e.Code == api.Unsafe && !confirmed:
-		e.Hint = fmt.Sprintf("Make sure that %s is switched off, then run `vmctl ha promote %s --confirm-peer-off`.", partner, name)
+		e.Hint = p.confirmationHint(ctx, g)
 	case e.Code == api.Unsafe, e.Code == api.Conflict:
-		e.Hint = fmt.Sprintf("See `vmctl ha why %s`.", name)
+		e.Hint = fmt.Sprintf("See `vmctl ha why %s`.", g.Name())
 	}
 	return &e
+}
+
+// confirmationHint leaves a promotion that needs more than the partner's confirmation to `ha why`, which says what it costs.
+func (p *Power) confirmationHint(ctx context.Context, g *guest.Guest) string {
+	advice := p.viewer.View(ctx, g).Promote
+	if advice != nil && advice.Command != service.PromoteCommandLine(g.Name()) {
+		return fmt.Sprintf("`vmctl ha why %s` prints the command, and names the hosts that must be off.", g.Name())
+	}
+	return fmt.Sprintf("Make sure that %s is switched off, then run `%s`.", p.DescribePartner(g.ID), service.PromoteCommandLine(g.Name()))
 }

@@ -260,7 +260,7 @@ func (s *Service) WatchMembers(ctx context.Context) {
 		isExpelled := roster.IsActive() && !roster.Has(s.Node)
 		problem, duration := s.registry.Health()
 		s.Alarms.RaiseOrClear(alarmEtcd, "", roster.IsActive() && !isExpelled && problem != "" && duration > etcdAlarmDelay,
-			problem+". Guests still run and fail over, but none can be created or get a new replica")
+			problem+". Guests still run and fail over, but none can be created or get a new replica. "+s.registry.RepairAdvice())
 		memberProblem := s.registry.MemberProblem()
 		s.Alarms.RaiseOrClear(alarmEtcdMember, "", memberProblem != "" && roster.IsActive() && !isExpelled, memberProblem)
 		if !isExpelled {

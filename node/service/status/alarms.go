@@ -37,6 +37,7 @@ const (
 // node answers for its own guests, and for those whose owner it does not reach.
 func (s *Service) WatchProtection(ctx context.Context) {
 	var watch forecast.Watch
+	var etcdWatch forecast.EtcdWatch
 	for wait.Sleep(ctx, judgementInterval+time.Duration(len(s.Guests.List()))*intervalPerGuest) {
 		s.updateFailoverObstacles(ctx)
 		var cluster *api.Cluster
@@ -57,7 +58,12 @@ func (s *Service) WatchProtection(ctx context.Context) {
 		}
 		verdict := site.Judge()
 		risks := slices.DeleteFunc(verdict.Risks, func(o forecast.Outcome) bool { return !isOurs[o.Guest] })
-		text := watch.Alarm(time.Now(), risks, s.hasAlarm(alarmNotProtected))
+		isStanding := s.hasAlarm(alarmNotProtected)
+		text := watch.Alarm(time.Now(), risks, isStanding)
+		etcdText := etcdWatch.Alarm(time.Now(), verdict.EtcdRisk, isStanding)
+		if text == "" && len(views) > 0 {
+			text = etcdText
+		}
 		s.Alarms.RaiseOrClear(alarmNotProtected, "", text != "", text)
 		s.updateCapacityAlarm(site, verdict.Shortages)
 		s.updatePrerequisiteAlarms(slices.DeleteFunc(risks, func(o forecast.Outcome) bool { return !o.LacksPrerequisite || !isRunning[o.Guest] }))

@@ -12,8 +12,10 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/peerapi"
 	"vmctl/node/records"
+	"vmctl/node/registry"
 	"vmctl/node/replication"
 	"vmctl/node/service"
+	"vmctl/node/service/topology"
 	"vmctl/vm/specs"
 )
 
@@ -41,7 +43,15 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 	if err != nil {
 		return nil
 	}
-	advice := promoteCommand(&cluster, g.Name(), partner)
+	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return string(s.Guest) == g.ID })
+	if i < 0 {
+		return nil
+	}
+	plan, isPossible := s.topology.Current().PlanPromotion(ctx, g, core.Guests[i].GuestRecord)
+	if !isPossible {
+		return nil
+	}
+	advice := promoteCommand(plan, cluster.Etcd, g.Name(), partner)
 	advice.Node, advice.CutOff = s.Node, isolationWarning(core, s.Node, partner)
 	if now.IsOwner() {
 		advice.Cost = ownerPromotionCost(g.Name(), partner, now.IsRunning(), now.IsReplicaOutdatedConfirmed())
@@ -50,7 +60,6 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 	if !now.PromotableCopy() || s.topology.Current().CheckPromotable(g) != nil {
 		return nil // there is no replica that the command would accept
 	}
-	i := slices.IndexFunc(core.Guests, func(s ha.GuestStatus) bool { return string(s.Guest) == g.ID })
 	if !now.ShouldRun() && now.ReplicaRecoveryPoint().To != api.FallbackNothing {
 		advice.Cost = fmt.Sprintf("%s stays stopped, and moves to %s with the disks that are there", g.Name(), s.Node)
 		if core.Guests[i].Outdated {
@@ -67,18 +76,23 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 	return advice
 }
 
-// promoteCommand returns the command that the cluster accepts now. A grown cluster needs a confirmation for each node that
-// does not answer, and without etcd it must give those nodes up.
-func promoteCommand(c *api.Cluster, guestName, partner string) *api.ManualFailoverAdvice {
+// promoteCommand returns the command that carries out a plan. etcd is nil in a pair.
+func promoteCommand(plan topology.PromotionPlan, etcd *api.EtcdStatus, guestName, partner string) *api.ManualFailoverAdvice {
 	advice := &api.ManualFailoverAdvice{Command: service.PromoteCommandLine(guestName), PeerOff: partner}
-	isAnySilent := false
-	for _, m := range c.Members {
-		if isAnySilent = isAnySilent || !m.Reachable; !m.Reachable && m.Name != partner {
-			advice.Command, advice.AlsoOff = advice.Command+" --confirm-off "+m.Name, append(advice.AlsoOff, m.Name)
+	for _, node := range plan.Off {
+		if node != partner {
+			advice.Command += " --confirm-off " + node
+			advice.AlsoOff = append(advice.AlsoOff, node)
 		}
 	}
-	if c.Etcd != nil && isAnySilent && (c.Etcd.Problem != "" || !siteOf(c).HasQuorumWithout("")) {
-		advice.Command, advice.RemovesHosts = advice.Command+" --remove-off-hosts", true
+	if !plan.RemovesHosts {
+		return advice
+	}
+
+	advice.Command += " --remove-off-hosts"
+	advice.RemovesHosts, advice.KeepsEtcd = true, plan.HasEtcd
+	if !plan.HasEtcd && len(etcd.URLs) > 0 { // a promotion does not give up an external etcd
+		advice.Command = registry.RebuildCommandLine(plan.Off) + " && " + advice.Command
 	}
 	return advice
 }
@@ -93,7 +107,7 @@ func (s *Viewer) adoptPartnersAdvice(ctx context.Context, g *guest.Guest, v *api
 	theirs, err := peerapi.Call(ctx, s.Peers, partner, func(peer *api.Client, ctx context.Context) (api.VM, error) { return peer.VM(ctx, g.ID) })
 	if err == nil && theirs.Promote != nil {
 		v.Promote = theirs.Promote
-		v.Promote.Node, v.Promote.Command = partner, strings.Replace(v.Promote.Command, "vmctl ", "vmctl --node "+partner+" ", 1)
+		v.Promote.Node, v.Promote.Command = partner, strings.ReplaceAll(v.Promote.Command, "vmctl ", "vmctl --node "+partner+" ")
 	}
 }
 

@@ -93,7 +93,7 @@ func (s *Service) site(cluster *api.Cluster, views []api.VM) forecast.Site {
 func siteOf(c *api.Cluster) forecast.Site {
 	site := forecast.Site{Mode: ha.TiebreakerMode(c.Mode), Bias: c.Bias, HasWitness: c.Witness != nil, Grown: c.Grown}
 	if c.Etcd != nil {
-		site.Etcd = c.Etcd.Members
+		site.Etcd, site.IsEtcdDown = c.Etcd.Members, c.Etcd.Problem != ""
 	}
 	for _, m := range c.Members {
 		site.Hosts = append(site.Hosts, forecast.Host{

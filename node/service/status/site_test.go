@@ -7,6 +7,7 @@ import (
 
 	"vmctl/ha/forecast"
 	"vmctl/node/api"
+	"vmctl/node/service/topology"
 	"vmctl/vm"
 	"vmctl/vm/specs"
 )
@@ -115,21 +116,21 @@ func TestStoppedGuestOfSilentOwner(t *testing.T) {
 }
 
 func TestPromoteCommand(t *testing.T) {
-	for flags, c := range map[string]struct {
-		up   string // of the nodes a to e
+	const promote = "vmctl ha promote web --confirm-peer-off"
+	embedded, external := &api.EtcdStatus{Members: []string{"a", "b", "c"}}, &api.EtcdStatus{URLs: []string{"https://etcd:2379"}}
+	for _, c := range []struct {
+		plan topology.PromotionPlan
 		etcd *api.EtcdStatus
+		want string
 	}{
-		"":                                    {"bcde", &api.EtcdStatus{Members: []string{"a", "b", "c"}}},
-		" --confirm-off d":                    {"bce", &api.EtcdStatus{Members: []string{"a", "b", "c"}}},
-		" --confirm-off c --remove-off-hosts": {"bde", &api.EtcdStatus{Members: []string{"a", "b", "c"}}},
-		" --remove-off-hosts":                 {"bcde", &api.EtcdStatus{Problem: "no quorum"}},
+		{topology.PromotionPlan{}, nil, promote},
+		{topology.PromotionPlan{Off: []string{"a", "d"}, HasEtcd: true}, embedded, promote + " --confirm-off d"},
+		{topology.PromotionPlan{Off: []string{"a", "c"}, RemovesHosts: true}, embedded, promote + " --confirm-off c --remove-off-hosts"},
+		{topology.PromotionPlan{Off: []string{"a"}, RemovesHosts: true, HasEtcd: true}, external, promote + " --remove-off-hosts"},
+		{topology.PromotionPlan{Off: []string{"a"}, RemovesHosts: true}, external, "vmctl cluster rebuild --confirm-off a && " + promote + " --remove-off-hosts"},
 	} {
-		cluster := &api.Cluster{Etcd: c.etcd}
-		for _, node := range strings.Split("abcde", "") {
-			cluster.Members = append(cluster.Members, api.Member{Name: node, Reachable: strings.Contains(c.up, node)})
-		}
-		if got := promoteCommand(cluster, "web", "a").Command; got != "vmctl ha promote web --confirm-peer-off"+flags {
-			t.Errorf("%q, want the flags %q", got, flags)
+		if got := promoteCommand(c.plan, c.etcd, "web", "a").Command; got != c.want {
+			t.Errorf("got %q, want %q", got, c.want)
 		}
 	}
 }

@@ -16,17 +16,11 @@ import (
 
 // Promote asks every other node what it knows of the guest, and then has the lease core decide.
 func (t *grown) Promote(ctx context.Context, g *guest.Guest, request ha.Promote, off []string) error {
-	survey := seat.Survey{Newest: map[ha.NodeID]uint64{}}
 	if request.ConfirmPeerOff {
 		off = append(off, t.Peers.PartnerOf(g.ID))
 	}
-	for _, node := range off {
-		survey.Off = append(survey.Off, ha.NodeID(node))
-	}
 	t.Peers.SyncAll(ctx)
-	for _, m := range t.Peers.Members.Roster().Members {
-		survey.Members = append(survey.Members, ha.NodeID(m.Name))
-	}
+	survey := t.newSurvey(off)
 	type answer struct {
 		node string
 		seat uint64
@@ -39,12 +33,48 @@ func (t *grown) Promote(ctx context.Context, g *guest.Guest, request ha.Promote,
 	}) {
 		survey.Newest[ha.NodeID(a.node)] = a.seat
 	}
-	if entries, err := t.registry.Guests(ctx); err == nil {
-		if e, ok := entries[g.ID]; ok {
-			survey.Reserved = &e.Seat
+	survey.Reserved, _ = t.reservedSeat(ctx, g)
+	return t.core.Promote(ctx, request, survey)
+}
+
+// PlanPromotion does not ask the other nodes for later seats, because the syncs of the guest's record tell of those.
+func (t *grown) PlanPromotion(ctx context.Context, g *guest.Guest, record ha.GuestRecord) (plan PromotionPlan, isPossible bool) {
+	plan.Off = slices.DeleteFunc(t.Peers.Names(), t.Peers.IsReachable)
+	survey := t.newSurvey(plan.Off)
+	for _, node := range t.Peers.Names() {
+		if !slices.Contains(plan.Off, node) {
+			survey.Newest[ha.NodeID(node)] = 0
 		}
 	}
-	return t.core.Promote(ctx, request, survey)
+	if len(plan.Off) > 0 && t.registry.SeemsAvailable() {
+		survey.Reserved, plan.HasEtcd = t.reservedSeat(ctx, g)
+	}
+
+	id := seat.ID{UUID: g.ID, Number: g.State().Seat()}
+	isPossible, plan.RemovesHosts = survey.Allows(ha.NodeID(t.Node), id, record)
+	return plan, isPossible
+}
+
+// newSurvey returns a survey that nobody has answered yet.
+func (t *grown) newSurvey(off []string) seat.Survey {
+	survey := seat.Survey{Newest: map[ha.NodeID]uint64{}}
+	for _, node := range off {
+		survey.Off = append(survey.Off, ha.NodeID(node))
+	}
+	for _, m := range t.Peers.Members.Roster().Members {
+		survey.Members = append(survey.Members, ha.NodeID(m.Name))
+	}
+	return survey
+}
+
+// reservedSeat returns nil if etcd has no entry of a guest. A rebuilt one knows only the guests whose owners have had a lease since.
+func (t *grown) reservedSeat(ctx context.Context, g *guest.Guest) (_ *uint64, hasAnswered bool) {
+	entries, err := t.registry.Guests(ctx)
+	entry, isKnown := entries[g.ID]
+	if err != nil || !isKnown {
+		return nil, err == nil
+	}
+	return &entry.Seat, true
 }
 
 // hasUnfinishedFirstCopy reports whether the local replica has never been complete. Promoting it would

@@ -83,6 +83,10 @@ func (p *pair) Promote(ctx context.Context, _ *guest.Guest, request ha.Promote, 
 	return p.core.SubmitAndWait(ctx, func(id uint64) ha.Event { request.ID = id; return request })
 }
 
+func (*pair) PlanPromotion(context.Context, *guest.Guest, ha.GuestRecord) (_ PromotionPlan, isPossible bool) {
+	return PromotionPlan{}, true
+}
+
 func (p *pair) LastEpochOf(ctx context.Context, o Orphan) (uint64, error) {
 	if o.OthersAreOff {
 		return max(o.Guest.State().Record().Epoch, o.Label.Epoch), nil

@@ -64,6 +64,8 @@ type Topology interface {
 	CheckPromotable(g *guest.Guest) error
 	// Promote makes this node a guest's owner. off names the nodes that the operator has confirmed to be powered off.
 	Promote(ctx context.Context, g *guest.Guest, request ha.Promote, off []string) error
+	// PlanPromotion returns what Promote would need now, if every host that does not answer is off. record is the guest's lease record.
+	PlanPromotion(ctx context.Context, g *guest.Guest, record ha.GuestRecord) (plan PromotionPlan, isPossible bool)
 	// LastEpochOf returns the highest epoch that an orphan has had. It fails if another node may run the guest.
 	LastEpochOf(ctx context.Context, o Orphan) (uint64, error)
 	// ConfirmOwner waits until no other node can fail over a former orphan that this node owns since epoch.
@@ -83,6 +85,13 @@ type NewGuest struct {
 	Host   vm.Host // this host, with the guest's accelerator
 	IsCopy bool    // a clone or a restore, whose spec may name the nodes, pools and devices of another site
 	Force  bool
+}
+
+// PromotionPlan is what a manual failover needs, apart from the confirmation that the guest's partner is off.
+type PromotionPlan struct {
+	Off          []string // the nodes that do not answer
+	RemovesHosts bool     // they must be removed from the cluster first
+	HasEtcd      bool     // their removal needs no rebuild
 }
 
 // Orphan is a guest that this node has a record of, but whose owner is unknown or was removed.

@@ -126,7 +126,7 @@ export const t = {
   stopTimeoutIs: time => `The stop timeout is ${time}; a guest that is forced off loses unsaved data.`,
   fromTo: (least, most) => `${least} to ${most}`,
   onlyIfOff: (off, here) => `Only if ${off.length > 1 ? `the hosts ${off.join(' and ')} are` : `host ${off[0]} is`} powered off, run this on ${here}:`,
-  removesHosts: 'etcd has no quorum, so the command removes those hosts from the cluster for good.',
+  removesHosts: 'etcd cannot rule out a newer replica elsewhere, so the command removes those hosts from the cluster for good.',
   removeGuestText: 'The guest, its disks and its replica are removed. This cannot be undone.', typeName: 'Type the name of the guest to confirm',
   move: 'Migrate', moveTo: node => `Migrate to ${node}`, moveGuest: (name, node) => `Migrate ${name} to ${node}`,
   moveAnywhere: name => `Migrate ${name}`, destination: 'Destination', bestHost: 'The best host',
