@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -187,13 +185,8 @@ func (d BlockDevice) openDiscardableImage(ctx context.Context, qemuPID int) (*os
 	return file, nil
 }
 
-// isOpenIn reports whether a process has file open. A path may have come to name another file since
-// the process opened it.
+// isOpenIn reports whether a process has file open.
 func isOpenIn(pid int, file *os.File) bool {
-	ours, err := file.Stat()
-	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
-	return err == nil && slices.ContainsFunc(descriptors, func(path string) bool {
-		theirs, err := os.Stat(path)
-		return err == nil && disk.IsSameImage(ours, theirs)
-	})
+	image, err := file.Stat()
+	return err == nil && len(disk.Descriptors(pid, image)) > 0
 }

@@ -17,6 +17,7 @@ import (
 	"vmctl/vm/host"
 	"vmctl/vm/hostdev"
 	"vmctl/vm/network"
+	"vmctl/vm/ptrace"
 	"vmctl/vm/qmp"
 	"vmctl/vm/sandbox"
 	"vmctl/vm/specs"
@@ -90,6 +91,8 @@ type Platform struct {
 	// DirtyPageMode returns the dirty page tracking mode for new QEMU processes, or the reason why
 	// tracking is unavailable. If it is nil, tracking is disabled.
 	DirtyPageMode func() (uffd.WriteFaultMode, error)
+	// ReplaceFD is ptrace.ReplaceFD. If it is nil, QEMU's descriptors are left as they are.
+	ReplaceFD func(pid, fd, replacement int) error
 	// LocateDevice returns where this host has the named device, or why the guest cannot use it.
 	LocateDevice func(guestUUID, name string) (hostdev.Location, error)
 	HostDevices  hostdev.Host
@@ -124,6 +127,7 @@ func NewPlatform(vmctlPath string, launcher guard.Launcher, log *slog.Logger) Pl
 		Network:       hostNetwork{},
 		KVMDevicePath: "/dev/kvm",
 		DirtyPageMode: uffd.SupportedMode,
+		ReplaceFD:     ptrace.ReplaceFD,
 		Log:           log,
 	}
 }

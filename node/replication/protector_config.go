@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"vmctl/node/model"
@@ -63,9 +64,7 @@ func (s *protectorConfigurer) protectorConfig(m *state.Machine, level string, di
 			MayGrow:           func() bool { return s.guest.Spec().Protection.HotSet == 0 },
 		},
 	}
-	for _, d := range disks {
-		config.Disks = append(config.Disks, checkpoint.MirroredDisk{Name: d.Name, Size: d.Size})
-	}
+	config.Disks = mirroredDisks(m.Spec(), disks)
 	if (specs.Protection{Level: level}).ResumesOnFailover() {
 		config.RAMPath, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())
 		config.Output, config.FlushGate = s.output, s.output
@@ -73,6 +72,14 @@ func (s *protectorConfigurer) protectorConfig(m *state.Machine, level string, di
 		config.DirtyPageLog, config.SyncVideoRAM = s.dirty.dirtyLog(m), s.dirty.videoRAMRefresher(m)
 	}
 	return config
+}
+
+func mirroredDisks(spec specs.Spec, sizes []records.DiskSize) (disks []checkpoint.MirroredDisk) {
+	for _, size := range sizes {
+		dropsFUA := slices.ContainsFunc(spec.Disks, func(d specs.Disk) bool { return d.Name == size.Name && d.DropsFUA() })
+		disks = append(disks, checkpoint.MirroredDisk{Name: size.Name, Size: size.Size, DropsFUA: dropsFUA})
+	}
+	return disks
 }
 
 func sequenceCounterPath(g *state.Guest) string {

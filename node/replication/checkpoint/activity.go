@@ -254,7 +254,7 @@ func (a *activityLogger) create(ctx context.Context) (log *ledger.ActivityLog, e
 	}
 	var disks []ledger.Disk
 	for _, d := range a.p.config.Disks {
-		disks = append(disks, ledger.Disk(d))
+		disks = append(disks, ledger.Disk{Name: d.Name, Size: d.Size})
 	}
 	if log, err = a.Ledger.NewActivityLog(disks, a.MaxHotExtentBytes()); err != nil {
 		return nil, fmt.Errorf("create the activity log: %w", err)

@@ -124,7 +124,7 @@ func (c *ProtectorConfig) replicatorDisks() []mirror.Disk {
 	export := c.NBDSocket
 	for _, d := range c.Disks {
 		disks = append(disks, mirror.Disk{
-			Name: d.Name, Size: d.Size, Socket: c.MirrorTargetSocket, RequestLog: vm.RequestLogExport(d.Name),
+			Name: d.Name, Size: d.Size, Socket: c.MirrorTargetSocket, RequestLog: vm.RequestLogExport(d.Name), DropsFUA: d.DropsFUA,
 			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) { return nbd.Dial(ctx, export, d.Name) },
 		})
 	}

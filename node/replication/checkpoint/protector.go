@@ -89,6 +89,8 @@ type OutputBuffer interface {
 type MirroredDisk struct {
 	Name string
 	Size int64 // virtual size in bytes
+	// DropsFUA is mirror.Disk.DropsFUA.
+	DropsFUA bool
 }
 
 // Protector keeps the replica of one running guest up to date. It lives as long as the QEMU

@@ -74,9 +74,9 @@ func (r *Replicator) mayDeferFlush() bool {
 }
 
 // mustWriteThrough reports whether a write to the disk must be durable on the peer before it completes,
-// because a flush of the guest would go unnoticed.
+// because a flush or a FUA write of the guest would go unnoticed.
 func (r *Replicator) mustWriteThrough(disk int) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.requestLogs[disk] == 0
+	return r.opts.Disks[disk].DropsFUA || r.requestLogs[disk] == 0
 }

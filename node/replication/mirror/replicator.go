@@ -48,6 +48,8 @@ type Disk struct {
 	// RequestLog, if set, is the NBD export name for QEMU's log of the disk's flushes and discards. While QEMU
 	// is not connected to it, each write waits for the peer's drive.
 	RequestLog string
+	// DropsFUA is set if QEMU passes the guest's FUA writes on as ordinary ones. Each write then counts as a flush too.
+	DropsFUA bool
 	// OpenLiveDisk opens the live disk for comparison. It is called once per link, and again after a
 	// failed read.
 	OpenLiveDisk func(ctx context.Context) (LiveDiskReader, error)

@@ -28,6 +28,7 @@ type loggedGuest struct {
 	drive     drive
 	replica   string
 	stop      func()
+	dropsFUA  bool
 	flushes   atomic.Int64 // calls of Options.BeforeFlush
 }
 
@@ -40,8 +41,11 @@ func (m *machine) monitor() qmp.Executor {
 	return client
 }
 
-func startLoggedGuest(t *testing.T) *loggedGuest {
+func startLoggedGuest(t *testing.T, changes ...func(*loggedGuest)) *loggedGuest {
 	g := &loggedGuest{machine: startQemu(t), replica: filepath.Join(t.TempDir(), names[0])}
+	for _, change := range changes {
+		change(g)
+	}
 	g.qmp("blockdev-add", `{"driver":"raw","node-name":"low0","file":"d0","discard":"unmap"}`)
 	g.qmp("blockdev-reopen", `{"options":[{"driver":"raw","node-name":"top0","file":"low0","discard":"unmap"}]}`)
 	monitor := g.monitor()
@@ -68,7 +72,7 @@ func (g *loggedGuest) serve() {
 		Guest: "g", Outdated: true, MarkReplicaInSync: nothing, MarkReplicaOutdated: nothing, Discard: g.discarder.Discard,
 		BeforeFlush: func() { g.flushes.Add(1) },
 		Disks: []Disk{{
-			Name: names[0], Size: qemuDisk, Socket: g.mirror.TargetSocket, RequestLog: vm.RequestLogExport(names[0]),
+			Name: names[0], Size: qemuDisk, Socket: g.mirror.TargetSocket, RequestLog: vm.RequestLogExport(names[0]), DropsFUA: g.dropsFUA,
 			OpenLiveDisk: func(ctx context.Context) (LiveDiskReader, error) { return nbd.Dial(ctx, g.export(), names[0]) },
 		}},
 	}, discardLogger())
@@ -140,6 +144,21 @@ func TestGuestFlushReachesThePeersDrive(t *testing.T) {
 	} {
 		if got := g.request(step.command); !slices.Equal(got, step.want) {
 			t.Errorf("%s: the peer's drive saw %v, want %v", step.command, got, step.want)
+		}
+	}
+	g.expectEqualImages()
+}
+
+func TestEachWriteIsAFlushIfQEMUDropsFUA(t *testing.T) {
+	g := startLoggedGuest(t, func(g *loggedGuest) { g.dropsFUA = true })
+	for _, command := range []string{"write -P 1 0 4k", "write -P 0 0 4k", "write -P 2 1M 1M"} {
+		before := g.flushes.Load()
+		seen := g.request(command)
+		if len(seen) == 0 || seen[len(seen)-1] != "sync" {
+			t.Errorf("%s: the peer's drive saw %v, want a sync last", command, seen)
+		}
+		if g.flushes.Load() == before {
+			t.Errorf("%s: the write has not held the guest's output", command)
 		}
 	}
 	g.expectEqualImages()

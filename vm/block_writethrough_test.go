@@ -1,0 +1,102 @@
+package vm
+
+import (
+	"os"
+	"os/exec"
+	"slices"
+	"testing"
+
+	"vmctl/vm/disk"
+	"vmctl/vm/specs"
+)
+
+// requestWithBothBuses has a SATA disk, and then a virtio disk.
+func requestWithBothBuses(t *testing.T) StartRequest {
+	return testRequest(t, func(s *specs.Spec) {
+		s.Disks[0].Bus = specs.BusSATA
+		s.Disks = append(s.Disks, specs.Disk{Name: "data", Size: specs.MiB, Bus: specs.BusVirtio})
+	})
+}
+
+func imageDescriptor(t *testing.T, m *Machine, path string) disk.Descriptor {
+	t.Helper()
+	image, err := os.Stat(path)
+	must(t, err)
+
+	descriptors := disk.Descriptors(m.guard.QEMUPID(), image)
+	if len(descriptors) != 1 {
+		t.Fatalf("QEMU has these descriptors for %s: %+v", path, descriptors)
+	}
+	return descriptors[0]
+}
+
+func TestOnlySATADisksAreWriteThrough(t *testing.T) {
+	t.Parallel()
+	r := requestWithBothBuses(t)
+	m := mustStart(t, realPlatform(t), r)
+	awaitCount(t, r.Layout, 1)
+
+	for _, d := range r.Spec.Disks {
+		isWriteThrough := imageDescriptor(t, m, r.Layout.DiskFile(d, false).Path).IsWriteThrough()
+		if isWriteThrough != (d.Bus == specs.BusSATA) {
+			t.Errorf("the %s disk is write-through: %t", d.Bus, isWriteThrough)
+		}
+	}
+}
+
+func TestAdoptedSATADiskBecomesWriteThrough(t *testing.T) {
+	t.Parallel()
+	p, r := realPlatform(t), requestWithBothBuses(t)
+	earlier := p
+	earlier.ReplaceFD = nil
+	first, err := Start(t.Context(), earlier, r)
+	must(t, err)
+	defer func() { must(t, killAndWait(first.guard)) }()
+	awaitCount(t, r.Layout, 1)
+	path := r.Layout.DiskFile(r.Spec.Disks[0], false).Path
+	before := imageDescriptor(t, first, path)
+	must(t, first.Close())
+
+	m := NewMachine(p, r.Spec, r.Layout, first.guard)
+	must(t, m.ReconnectToRunningQEMU(t.Context()))
+	defer m.Close()
+	awaitCount(t, r.Layout, lastCount(t, r.Layout)+2)
+
+	after := imageDescriptor(t, m, path)
+	if before.IsWriteThrough() || !after.IsWriteThrough() {
+		t.Errorf("the flags %#o have become %#o", before.Flags, after.Flags)
+	}
+	if len(after.Locks) == 0 || !slices.Equal(before.Locks, after.Locks) {
+		t.Errorf("the locks %v have become %v", before.Locks, after.Locks)
+	}
+	resize := exec.CommandContext(t.Context(), r.Host.QEMUImg, "resize", "-f", "raw", path, "2M")
+	if resize.Run() == nil {
+		t.Error("qemu-img can change the image")
+	}
+}
+
+func TestResumedSATADiskIsWriteThrough(t *testing.T) {
+	t.Parallel()
+	p, r := realPlatform(t), requestWithBothBuses(t)
+	m := mustStart(t, p, r)
+	awaitCount(t, r.Layout, 1)
+	must(t, m.StopCPUs(t.Context()))
+	state, err := m.SaveDevices(t.Context())
+	must(t, err)
+
+	from := r.Layout
+	r.Layout, r.Options = testLayout(t, r.Spec.UUID), StartOptions{Incoming: true}
+	mustRun(t, "cp", "--sparse=always", from.RAMPath(), r.Layout.RAMPath())
+	for _, d := range r.Spec.Disks {
+		mustRun(t, "cp", from.DiskFile(d, false).Path, r.Layout.DiskFile(d, false).Path)
+	}
+	must(t, m.Kill(t.Context()))
+	m = mustStart(t, p, r)
+	must(t, m.LoadDeviceState(t.Context(), state, r.Layout.RAMPath()))
+	must(t, m.ResumeCPUs(t.Context()))
+
+	got := imageDescriptor(t, m, r.Layout.DiskFile(r.Spec.Disks[0], false).Path)
+	if !got.IsWriteThrough() || len(got.Locks) == 0 {
+		t.Errorf("the image has the flags %#o and the locks %v", got.Flags, got.Locks)
+	}
+}
