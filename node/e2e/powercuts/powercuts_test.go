@@ -8,7 +8,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
@@ -24,6 +23,7 @@ var (
 	seed    = flag.Uint64("seed", 1, "decides when the power fails and which unflushed writes survive")
 	lease   = flag.Duration("lease", 2*time.Second, "the cluster's lease duration; a busy machine needs a longer one")
 	release = flag.String("release", "", "run the vmctl of this commit in place of the current one")
+	program = flag.String("vmctl", "", "run this binary instead of building one")
 )
 
 // A kind cuts the power for the nth time, counting from 0. It returns what it has done, and the hosts
@@ -33,7 +33,7 @@ type kind func(s *site, n int) (what string, returning []*lab.Host)
 var kindsByName = map[string]kind{"owner": cutOwner, "both": cutBoth, "apart": cutApart, "migration": cutMigration, "partition": cutLinks}
 
 func TestPowerCuts(t *testing.T) {
-	binary, files := build(t)
+	binary, files := buildVmctl(t), buildServer(t)
 	for level := range strings.SplitSeq(*levels, ",") {
 		for name := range strings.SplitSeq(*kinds, ",") {
 			cut := kindsByName[name]
@@ -42,7 +42,8 @@ func TestPowerCuts(t *testing.T) {
 			}
 			t.Run(level+"/"+name, func(t *testing.T) {
 				t.Logf("replay with -level %s -kind %s -cuts %d -seed %d", level, name, *cuts, *seed)
-				s := newSite(t, binary, files, level, rand.New(rand.NewPCG(*seed, 0)))
+				s := newSite(t, binary, level, guestMemory)
+				s.startServer(files)
 				s.mustResume = level == durable && (name == "owner" || name == "partition")
 				for n := range *cuts {
 					s.survive(cut, n)

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"path/filepath"
 	"regexp"
 	"testing"
 	"time"
@@ -29,22 +30,35 @@ const (
 var server = postgres.Server{Scale: 1, DiskMiB: 512, Checksums: true,
 	Settings: []string{"shared_buffers=32MB", "max_connections=30", "recovery_init_sync_method=syncfs", "max_parallel_workers_per_gather=0"}}
 
-func build(t *testing.T) (binary string, files lab.GuestBootFiles) {
-	ctx, dir := t.Context(), t.TempDir()
-	binary, files, err := lab.BuildVmctlAndGuest(ctx, repoRoot, dir)
-	if err == nil && *release != "" {
-		binary, err = lab.ReleaseCommit(*release).BuildVmctl(ctx, repoRoot)
+func buildVmctl(t *testing.T) (binary string) {
+	var err error
+	switch {
+	case *program != "":
+		binary, err = filepath.Abs(*program)
+	case *release != "":
+		binary, err = lab.ReleaseCommit(*release).BuildVmctl(t.Context(), repoRoot)
+	default:
+		binary, err = lab.BuildVmctl(t.Context(), repoRoot, t.TempDir())
 	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return binary
+}
+
+func buildServer(t *testing.T) lab.GuestBootFiles {
+	ctx, dir := t.Context(), t.TempDir()
+	_, files, err := lab.BuildVmctlAndGuest(ctx, repoRoot, dir)
 	if err == nil {
 		files, err = server.BootFiles(ctx, repoRoot, dir, files)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	return binary, files
+	return files
 }
 
-// site is a lab with the server, in which every host has a drive with a volatile write cache.
+// site is a lab with one guest, in which every host has a drive with a volatile write cache.
 type site struct {
 	*lab.Lab
 	t             *testing.T
@@ -57,7 +71,9 @@ type site struct {
 	serverStart   string // the time of its first start
 }
 
-func newSite(t *testing.T, binary string, files lab.GuestBootFiles, level string, random *rand.Rand) *site {
+// newSite returns a site that has room for a guest of the given memory size.
+func newSite(t *testing.T, binary, level string, memory int64) *site {
+	random := rand.New(rand.NewPCG(*seed, 0))
 	ctx := t.Context()
 	l, err := lab.New(ctx, binary, t.Logf)
 	if err != nil {
@@ -74,26 +90,37 @@ func newSite(t *testing.T, binary string, files lab.GuestBootFiles, level string
 		_, err := h.MountStateDrive(drive.Config{Size: 32 << 30, Seed: random.Uint64(), Speed: drive.Speed{FlushTime: time.Millisecond}})
 		s.must(err)
 	}
-	s.must(errors.Join(l.MountHugePageTmpfsOnNodes(guestMemory), l.FormCluster(ctx)))
+	s.must(errors.Join(l.MountHugePageTmpfsOnNodes(memory), l.FormCluster(ctx)))
 	s.vmctl("ha", "timing", lease.String())
-	protection := []string{"--protection", level}
-	if level == durable {
-		protection = []string{"--protection", "resume", "--durable"}
+	return s
+}
+
+func (s *site) protectionFlags() []string {
+	if s.level == durable {
+		return []string{"--protection", "resume", "--durable"}
 	}
-	v, err := l.A.CreateGuest(ctx, files, append(protection, "--memory", fmt.Sprint(guestMemory>>30, "G"))...)
+	return []string{"--protection", s.level}
+}
+
+// watchGuest fails the test if the guest ever runs twice.
+func (s *site) watchGuest(uuid string) {
+	s.uuid = uuid
+	detector, err := s.StartSplitBrainDetector(s.t.Context(), uuid)
 	s.must(err)
-	s.uuid = v.UUID
-	detector, err := l.StartSplitBrainDetector(ctx, v.UUID)
-	s.must(err)
-	t.Cleanup(func() {
+	s.t.Cleanup(func() {
 		for _, violation := range detector.Stop() {
-			t.Error(violation)
+			s.t.Error(violation)
 		}
 	})
+}
+
+func (s *site) startServer(files lab.GuestBootFiles) {
+	v, err := s.A.CreateGuest(s.t.Context(), files, append(s.protectionFlags(), "--memory", fmt.Sprint(guestMemory>>30, "G"))...)
+	s.must(err)
+	s.watchGuest(v.UUID)
 	s.awaitServer()
 	s.query("create table done (id int primary key)")
 	s.serverStart = s.query(serverStartQuery)
-	return s
 }
 
 const serverStartQuery = "select pg_postmaster_start_time()"

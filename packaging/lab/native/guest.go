@@ -32,6 +32,8 @@ const (
 	write
 	churn
 	check
+	commit
+	disableCache
 )
 
 type order struct {
@@ -88,7 +90,7 @@ type Writes struct {
 	Size, Area int64
 	Depth      uint32
 	Random     bool
-	FlushEvery uint32 // in writes; 0 means never
+	FlushEvery uint32 // in writes; 0 means never. On SATA, each write has the FUA bit instead.
 	// Only the first Used bytes of every Stride are written. Both default to Size.
 	Used, Stride int64
 }
@@ -108,6 +110,11 @@ func (w Writes) order() order {
 // Write makes the guest write to its disk as fast as it can.
 func (g Guest) Write(ctx context.Context, load Writes) error {
 	return g.send(ctx, load.order())
+}
+
+// DisableCache turns the write cache of a SATA disk off. The guest has turned it on at its boot, as Windows does.
+func (g Guest) DisableCache(ctx context.Context) error {
+	return g.send(ctx, order{Kind: disableCache})
 }
 
 // Cover writes a sequential load all over its area, and then rests.

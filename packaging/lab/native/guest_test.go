@@ -28,6 +28,11 @@ func damage(t *testing.T, path string, offset int64) {
 
 // TestCheck proves that the guest notices one wrong word, also after it has worked on.
 func TestCheck(t *testing.T) {
+	t.Run("virtio", func(t *testing.T) { testCheck(t, Plain) })
+	t.Run("SATA", func(t *testing.T) { testCheck(t, PlainSATA) })
+}
+
+func testCheck(t *testing.T, plain func(kernel, image, dir string) (Guest, []string)) {
 	needtest.QEMU(t)
 	needtest.Programs(t, "gcc")
 	ctx := t.Context()
@@ -39,7 +44,7 @@ func TestCheck(t *testing.T) {
 	must(t, os.WriteFile(image, nil, 0o600))
 	must(t, os.Truncate(image, ChurnDiskSize))
 
-	guest, command := Plain(kernel, image, dir)
+	guest, command := plain(kernel, image, dir)
 	qemu := exec.CommandContext(ctx, command[0], command[1:]...)
 	qemu.Stderr = os.Stderr
 	must(t, qemu.Start())

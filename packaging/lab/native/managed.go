@@ -44,6 +44,13 @@ func (m *Managed) Swap() {
 	m.place(m.Partner, m.Owner)
 }
 
+// Follow follows the guest to owner, which may be its current host.
+func (m *Managed) Follow(owner *lab.Host) {
+	if owner != m.Owner {
+		m.Swap()
+	}
+}
+
 func (m *Managed) place(owner, partner *lab.Host) {
 	layout := vm.NewLayout(owner.StateDir(), filepath.Dir(owner.APISocket()), owner.GuestRAMDir(), m.UUID)
 	m.Guest = Guest{RAMFile: layout.RAMFile, SerialSocket: layout.SerialSocket()}

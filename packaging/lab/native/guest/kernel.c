@@ -1,4 +1,4 @@
-// A Multiboot kernel that loads its memory and its virtio disk. Package native gives the orders.
+// A Multiboot kernel that loads its memory and its virtio or SATA disk. Package native gives the orders.
 
 typedef unsigned char u8;
 typedef unsigned short u16;
@@ -11,14 +11,14 @@ typedef unsigned long long u64;
 #define OUT(type, port, value) __asm__ volatile("out %0, %w1" ::"a"((type)(value)), "d"(port) : "memory")
 #define IN(type, port) ({ type value; __asm__ volatile("in %w1, %0" : "=a"(value) : "d"(port)); value; })
 
-enum { COUNTERS = 0x200000, RING = 0x210000, REQUESTS = 0x220000, BUFFERS = 4 << 20, AREA = 32 << 20 };
+enum { COUNTERS = 0x200000, RING = 0x210000, REQUESTS = 0x220000, NIC_RING = 0x230000, FRAMES = 0x240000, BUFFERS = 4 << 20, AREA = 32 << 20 };
 enum { PAGE = 4096, SECTOR = 512, LINE = 128, LINES = PAGE / LINE, STAMPED_BLOCKS = 4096 };
 enum { APIC_SPURIOUS = 0xf0, APIC_TIMER = 0x320, APIC_PERIOD = 0x380, APIC_DIVIDER = 0x3e0, MILLISECOND = 1000000 };
 enum { HPET_ENABLE = 0x10, HPET_COUNTER = 0xf0, TICKS_PER_MICROSECOND = 100 };
 enum { SERIAL_DATA = 0x3f8, SERIAL_FIFO = 0x3fa, SERIAL_STATUS = 0x3fd };
 
 // These three declarations have their counterparts in guest.go.
-enum { REST, FILL, DIRTY, WRITE, CHURN, CHECK };
+enum { REST, FILL, DIRTY, WRITE, CHURN, CHECK, COMMIT, DISABLE_CACHE };
 static struct { u32 kind, pages, rate, places, stride, parts, sectors, depth, random, flush; } order;
 static volatile struct { u32 orders, microseconds, pages, writes, disk_errors, wrong_blocks, wrong_sums; } *const counters = (void *)COUNTERS;
 
@@ -138,11 +138,24 @@ static void pci_set_bits(u32 address, u32 bits) {
 	OUT(u32, 0xcfc, before | bits);
 }
 
-static void enable_msix(u32 device) {
+// pci_find returns 0 if the root bus has no device with that ID.
+static u32 pci_find(u32 id) {
+	for (u32 device = 0; device < 32 << 11; device += 1 << 11) {
+		if (pci_read(device) == id)
+			return device;
+	}
+	return 0;
+}
+
+static u32 pci_capability(u32 device, u32 id) {
 	u32 capability = pci_read(device + 0x34) & 255;
-	while ((pci_read(device + capability) & 255) != 0x11)
+	while ((pci_read(device + capability) & 255) != id)
 		capability = (pci_read(device + capability) >> 8) & 255;
-	pci_set_bits(device + capability, 1u << 31);
+	return device + capability;
+}
+
+static void enable_msix(u32 device) {
+	pci_set_bits(pci_capability(device, 0x11), 1u << 31);
 
 	volatile u32 *entry = AT(u32, pci_read(device + 0x14) & ~15);
 	entry[0] = 0xfee00000;
@@ -151,11 +164,7 @@ static void enable_msix(u32 device) {
 	entry[3] = 0;
 }
 
-static void start_disk(void) {
-	u32 device = 0;
-	while (pci_read(device) != 0x10011af4)
-		device += 1 << 11;
-
+static void start_virtio_disk(u32 device) {
 	port = pci_read(device + 0x10) & ~3;
 	pci_set_bits(device + 4, 7); // ports, memory and DMA
 	OUT(u8, port + STATUS, 0);
@@ -176,10 +185,114 @@ static u32 buffer_of(u32 slot) {
 	return BUFFERS + slot * order.sectors * SECTOR;
 }
 
+// Without a virtio disk, the first SATA disk is driven as Windows drives it for a write-through file: its cache is
+// turned on, each write is queued and has the FUA bit, and no flush follows.
+
+enum { AHCI = (31 << 11) | (2 << 8), RECEIVED_FIS = RING + 1024, COMMAND_TABLES = RING + PAGE };
+enum { HOST_CONTROL = 1, HOST_STATUS = 2, PORT_LIST = 64, PORT_FIS = 66, PORT_STATUS = 68, PORT_INTERRUPTS, PORT_COMMAND };
+enum { PORT_TASK_FILE = 72, PORT_ACTIVE = 77, PORT_ISSUE };
+enum { ATA_QUEUED_READ = 0x60, ATA_QUEUED_WRITE = 0x61, ATA_SET_FEATURES = 0xef, ATA_CACHE_ON = 0x02, ATA_CACHE_OFF = 0x82 };
+enum { ATA_LBA = 0x40, ATA_FUA = 0x80 };
+
+static volatile u32 *ahci;
+static u32 queued_slots;
+
+static volatile u32 *ata_command(u32 slot, u32 command, u32 feature, u32 flags) {
+	volatile u32 *header = AT(u32, RING + 32 * slot), *table = AT(u32, COMMAND_TABLES + 256 * slot);
+	header[0] = 5 | flags;
+	header[2] = (u32)table;
+	table[0] = 0x8027 | (command << 16) | (feature << 24);
+	return table;
+}
+
+static void set_ata_feature(u32 feature) {
+	ata_command(0, ATA_SET_FEATURES, feature, 0);
+	ahci[PORT_ISSUE] = 1;
+	while (ahci[PORT_ISSUE] || (ahci[PORT_TASK_FILE] & 0x80))
+		continue;
+}
+
+static void start_sata_disk(void) {
+	pci_set_bits(AHCI + 4, 7);
+	u32 msi = pci_capability(AHCI, 5);
+	pci_set_bits(msi + 4, 0xfee00000);
+	pci_set_bits(msi + 12, 0x31); // the vector
+	pci_set_bits(msi, 1 << 16);
+
+	ahci = AT(u32, pci_read(AHCI + 0x24) & ~15);
+	ahci[HOST_CONTROL] = (1u << 31) | 2;
+	ahci[PORT_COMMAND] &= ~0x11;
+	ahci[PORT_LIST] = RING;
+	ahci[PORT_FIS] = RECEIVED_FIS;
+	ahci[PORT_INTERRUPTS] = 8; // a queued command has ended
+	ahci[PORT_COMMAND] |= 0x11;
+	set_ata_feature(ATA_CACHE_ON);
+}
+
+static void submit_to_sata(u32 slot, u32 type, u64 sector) {
+	u32 is_write = type == DISK_WRITE;
+	volatile u32 *table = ata_command(slot, is_write ? ATA_QUEUED_WRITE : ATA_QUEUED_READ, order.sectors & 255, (1 << 16) | (is_write << 6));
+	table[1] = (sector & 0xffffff) | ((is_write ? ATA_LBA | ATA_FUA : ATA_LBA) << 24);
+	table[2] = (sector >> 24) | (order.sectors >> 8 << 24);
+	table[3] = slot << 3;
+	table[32] = buffer_of(slot);
+	table[35] = order.sectors * SECTOR - 1;
+
+	queued_slots |= 1u << slot;
+	ahci[PORT_ACTIVE] = 1u << slot;
+	ahci[PORT_ISSUE] = 1u << slot;
+}
+
+// The NIC only sends, through legacy virtio.
+
+enum { NIC_MAC = 20, NIC_HEADER = 10, FRAME_SPACE = 64, FRAME_LENGTH = 50 };
+
+static u32 nic_port, nic_queue_size;
+static u16 frames_sent;
+
+static void start_nic(u32 device) {
+	nic_port = pci_read(device + 0x10) & ~3;
+	pci_set_bits(device + 4, 0x407); // and no interrupts
+	OUT(u8, nic_port + STATUS, 3);
+	OUT(u16, nic_port + QUEUE_SELECT, 1);
+	nic_queue_size = IN(u16, nic_port + QUEUE_SIZE);
+	OUT(u32, nic_port + QUEUE_PAGE, NIC_RING / PAGE);
+	OUT(u8, nic_port + STATUS, 7);
+}
+
+// confirm broadcasts a commit from 10.77.0.50 to UDP port 7199.
+static void confirm(u32 block, u32 stamp) {
+	static const u8 headers[] = {
+		255, 255, 255, 255, 255, 255, 0, 0, 0, 0, 0, 0, 8, 0,
+		0x45, 0, 0, 36, 0, 0, 0, 0, 64, 17, 0x70, 0x4b, 10, 77, 0, 50, 255, 255, 255, 255,
+		0x1c, 0x1f, 0x1c, 0x1f, 0, 16, 0, 0,
+	};
+	u32 index = frames_sent % nic_queue_size;
+	u32 frame = FRAMES + index * FRAME_SPACE + NIC_HEADER;
+	for (u32 i = 0; i < sizeof headers; i++)
+		*AT(u8, frame + i) = i >= 6 && i < 12 ? IN(u8, nic_port + NIC_MAC + i - 6) : headers[i];
+	*AT(u32, frame + sizeof headers) = block;
+	*AT(u32, frame + sizeof headers + 4) = stamp;
+
+	volatile u16 *ring = AT(u16, NIC_RING + 16 * nic_queue_size);
+	AT(struct descriptor, NIC_RING)[index] = (struct descriptor){frame - NIC_HEADER, NIC_HEADER + FRAME_LENGTH, 0, 0};
+	ring[2 + index] = index;
+	frames_sent++;
+	ring[1] = frames_sent;
+	OUT(u16, nic_port + QUEUE_NOTIFY, 1);
+}
+
+// Requests, on either bus.
+
 static void submit(u32 slot, u32 type, u64 sector) {
 	volatile struct request *request = AT(struct request, REQUESTS) + slot;
 	request->type = type;
 	request->sector = sector;
+	in_flight++;
+	if (ahci) {
+		submit_to_sata(slot, type, sector);
+		return;
+	}
 
 	u32 first = 3 * slot;
 	volatile struct descriptor *chain = AT(struct descriptor, RING) + first;
@@ -189,7 +302,6 @@ static void submit(u32 slot, u32 type, u64 sector) {
 
 	available[2 + offered % queue_size] = first;
 	offered++;
-	in_flight++;
 }
 
 // start_slot gives a free slot its next request, if the order has one.
@@ -204,6 +316,15 @@ static void start_slot(u32 slot) {
 	} else if (order.kind == CHECK && next_place < STAMPED_BLOCKS) {
 		submit(slot, DISK_READ, next_place * order.sectors);
 	}
+	next_place++;
+}
+
+// commit stamps the next block with the time, so a commit that is repeated after a rollback differs from the first.
+static void commit(void) {
+	u32 stamp;
+	__asm__ volatile("rdtsc" : "=a"(stamp)::"edx");
+	*AT(u32, buffer_of(0)) = stamp | 1;
+	submit(0, DISK_WRITE, (order.places + next_place) * order.sectors);
 	next_place++;
 }
 
@@ -232,13 +353,36 @@ static void complete(u32 slot) {
 
 	if (request->type == DISK_READ && order.kind == CHURN)
 		stamp_block(slot, block);
-	else if (request->type == DISK_WRITE && order.flush && counters->writes % order.flush == 0)
+	else if (order.kind == COMMIT)
+		confirm(block, *AT(u32, buffer_of(slot)));
+	else if (request->type == DISK_WRITE && !ahci && order.flush && counters->writes % order.flush == 0)
 		submit(slot, DISK_FLUSH, 0);
 	else
 		start_slot(slot);
 }
 
+static void serve_sata_disk(void) {
+	ahci[PORT_STATUS] = ~0u;
+	ahci[HOST_STATUS] = 1;
+	u32 ended = queued_slots & ~ahci[PORT_ACTIVE];
+	queued_slots &= ~ended;
+	if (ended)
+		counters->disk_errors += ahci[PORT_TASK_FILE] & 1;
+
+	for (u32 slot = 0; slot < 32; slot++) {
+		if (ended & (1u << slot)) {
+			in_flight--;
+			complete(slot);
+		}
+	}
+}
+
 static void serve_disk(void) {
+	if (ahci) {
+		serve_sata_disk();
+		return;
+	}
+
 	for (; completed != used[1]; completed++) {
 		in_flight--;
 		complete(used[2 + 4 * (completed % queue_size)] / 3);
@@ -286,6 +430,8 @@ static void take_order(void) {
 	} else if (order.kind == CHURN && order.pages > summed_pages) {
 		summed_pages = order.pages;
 		expect_sum(sum_area());
+	} else if (order.kind == DISABLE_CACHE) {
+		set_ata_feature(ATA_CACHE_OFF);
 	} else if (order.kind == CHECK) {
 		drain_disk();
 		counters->wrong_sums += sum_area() != expected_sum();
@@ -315,7 +461,14 @@ static void start_interrupts(void) {
 
 void run(void) {
 	start_interrupts();
-	start_disk();
+	u32 virtio_disk = pci_find(0x10011af4), nic = pci_find(0x10001af4);
+	if (virtio_disk)
+		start_virtio_disk(virtio_disk);
+	else
+		start_sata_disk();
+	if (nic)
+		start_nic(nic);
+
 	fill(BUFFERS, 2048);
 	OUT(u8, SERIAL_FIFO, 0xc1);
 	HPET(HPET_ENABLE) = 1;
@@ -333,6 +486,8 @@ void run(void) {
 			if (has_input())
 				take_order();
 		}
+		if (order.kind == COMMIT && !in_flight) // at a tick of the timer
+			commit();
 		serve_disk();
 		doze();
 	}

@@ -1,0 +1,124 @@
+//go:build long
+
+package powercuts
+
+import (
+	"flag"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/native"
+)
+
+var (
+	fuaLevels = flag.String("fua.level", "none,restart,durable,ft", "the protection levels of TestFUAOnSATA")
+	fuaCuts   = flag.Int("fua.cuts", 20, "power cuts at each level of TestFUAOnSATA")
+)
+
+const (
+	committerMemory = 64 << 20
+	unprotected     = "none"
+)
+
+// TestFUAOnSATA cuts the power under a guest that commits as SQL Server does on Windows.
+func TestFUAOnSATA(t *testing.T) {
+	binary := buildVmctl(t)
+	kernel, err := native.Build(t.Context(), t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for level := range strings.SplitSeq(*fuaLevels, ",") {
+		t.Run(level, func(t *testing.T) {
+			t.Logf("replay with -run FUA -fua.level %s -fua.cuts %d -seed %d", level, *fuaCuts, *seed)
+			c := startCommitter(newSite(t, binary, level, committerMemory), kernel)
+			for n := range *fuaCuts {
+				c.survive(n)
+			}
+		})
+	}
+}
+
+// committer is a site whose guest commits with FUA.
+type committer struct {
+	*site
+	guest  *native.Managed
+	client *native.Client
+}
+
+func startCommitter(s *site, kernel string) *committer {
+	guest, err := native.Create(s.t.Context(), s.Lab, kernel, lab.GuestName,
+		"--memory", fmt.Sprint(committerMemory>>20, "M"), "--disk", "1G,bus=sata", "--nic", "bridge=br0")
+	s.must(err)
+	s.watchGuest(guest.UUID)
+	if s.level != unprotected {
+		s.must(guest.Command(s.t.Context(), "set", s.protectionFlags()...))
+	}
+
+	client, err := native.StartClient(s.Lab)
+	s.must(err)
+	s.t.Cleanup(client.Close)
+	return &committer{s, guest, client}
+}
+
+// survive makes the nth cut, counting from 0.
+func (c *committer) survive(n int) {
+	began := time.Now()
+	c.startCommits()
+	time.Sleep(c.upTo(time.Second))
+	c.awaitLevel()
+
+	what, returning := c.cutPower(n)
+	c.powerOn(returning...)
+	c.awaitRecovery()
+	c.powerOn(c.Hosts()...)
+
+	view := c.awaitGuest(isRunning)
+	c.guest.Follow(c.owner)
+	c.must(c.guest.Rest(c.t.Context()))
+	lost, err := c.client.Lost(view.Disks[0].Path)
+	c.must(err)
+	count, _ := c.client.Commits()
+	if len(lost) > 0 {
+		c.t.Fatalf("cut %d: %s: %d of %d confirmed commits are lost: %v", n+1, what, len(lost), count, lost)
+	}
+	c.t.Logf("cut %d: %s: %s has all %d confirmed commits (%.0f s)", n+1, what, c.owner.Name, count, time.Since(began).Seconds())
+}
+
+// cutPower alternates between the owner and all hosts, after which either copy of the disk must do.
+func (c *committer) cutPower(n int) (what string, returning []*lab.Host) {
+	switch {
+	case c.level == unprotected:
+		c.cut(c.owner)
+		return "the owner, which returns", c.Hosts()
+	case n%2 == 0:
+		return cutOwner(c.site, n)
+	}
+	return cutBoth(c.site, n/2)
+}
+
+func (c *committer) awaitLevel() {
+	c.t.Helper()
+	if c.level != unprotected {
+		c.awaitProtected()
+	}
+}
+
+// startCommits leaves a gap after the last confirmed block, so that no new commit hides among the unconfirmed ones.
+func (c *committer) startCommits() {
+	const gap, enough = 1000, 20
+	c.awaitLevel()
+	before, lastBlock := c.client.Commits()
+	c.must(c.guest.Commit(c.t.Context(), lastBlock+gap))
+
+	c.must(lab.Eventually(c.t.Context(), waitTimeout, func() error {
+		count, _ := c.client.Commits()
+		if count < before+enough {
+			return fmt.Errorf("the guest has confirmed only %d commits", count-before)
+		}
+		return nil
+	}))
+}
