@@ -51,6 +51,7 @@ var parts = []part{
 	{"pause", (*site).measurePause, true},
 	{"disk", (*site).measureDisk, true},
 	{"wide", (*site).measureWideDisk, true},
+	{"sata", (*site).measureSATA, true},
 	{"sync", (*site).measureFirstSync, true},
 	{"backup", (*site).measureBackup, true},
 }
