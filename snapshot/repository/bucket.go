@@ -58,7 +58,10 @@ type S3BackendOptions struct {
 	WrapConn func(conn net.Conn, address string) net.Conn
 }
 
-var errNoBucket = errors.New("there is no bucket")
+var (
+	errNoBucket = errors.New("there is no bucket")
+	errDailyCap = errors.New("the account has reached a daily cap; raise it at the provider, or wait for the next day")
+)
 
 // Bucket errors that the user can fix.
 var (
@@ -108,7 +111,7 @@ func NewS3Backend(options S3BackendOptions) (*S3Backend, error) {
 	b.options = minio.Options{
 		Creds:     credentials.NewStaticV4(options.AccessKey, options.SecretKey, options.SessionToken),
 		Secure:    u.Scheme == "https",
-		Transport: transport,
+		Transport: notFoundChecker{transport},
 		// Disable minio's own retries. A retry would rewind a request body that the previous
 		// attempt's connection may still be reading.
 		MaxRetries: 1,
@@ -185,7 +188,8 @@ func (b *S3Backend) withRetry(ctx context.Context, request func(ctx context.Cont
 	pause := 100 * time.Millisecond
 	for attempt := 1; ; attempt++ {
 		err = b.translateError(ctx, b.inRegion(ctx, request))
-		if !errors.Is(err, ErrUnreachable) || errors.Is(err, errNoBucket) || errors.Is(err, ErrUntrustedCert) || attempt >= b.attempts {
+		isLasting := errors.Is(err, errNoBucket) || errors.Is(err, ErrUntrustedCert) || errors.Is(err, errDailyCap)
+		if !errors.Is(err, ErrUnreachable) || isLasting || attempt >= b.attempts {
 			return err
 		}
 		if !wait.Sleep(ctx, pause) {
@@ -199,10 +203,17 @@ func (b *S3Backend) String() string { return b.url }
 
 // InitLayout creates the bucket if it does not exist.
 func (b *S3Backend) InitLayout(ctx context.Context, _ []string) error {
+	// The answer to a HEAD has no body, so it could not tell a missing bucket from a proxy's 404.
+	err := b.List(ctx, headerFile, func(string, int64) error { return nil })
+	if !errors.Is(err, errNoBucket) {
+		return err
+	}
+
 	return b.withRetry(ctx, func(ctx context.Context) error {
-		exists, err := b.client.Load().BucketExists(ctx, b.bucket)
-		if err == nil && !exists {
-			err = b.client.Load().MakeBucket(ctx, b.bucket, minio.MakeBucketOptions{Region: b.client.Load().region})
+		client := b.client.Load()
+		err := client.MakeBucket(ctx, b.bucket, minio.MakeBucketOptions{Region: client.region})
+		if minio.ToErrorResponse(err).Code == minio.BucketAlreadyOwnedByYou { // the answer to an earlier attempt was lost
+			return nil
 		}
 		return err
 	})
@@ -297,6 +308,13 @@ func (b *S3Backend) translateError(ctx context.Context, err error) error {
 		answer.Message = masked
 		err = answer
 	}
+	if isFull(answer) {
+		return fmt.Errorf("%w in %s: %w", ErrFull, b.url, err)
+	}
+	if isAtCap(answer, "cap exceeded") {
+		return fmt.Errorf("%w: %s: %w: %w", ErrUnreachable, b.url, errDailyCap, err)
+	}
+
 	switch answer.Code {
 	case "ExpiredToken", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired":
 		return fmt.Errorf("%s refuses the access key: %w: %w", b.url, ErrSessionToken, err)
@@ -304,8 +322,6 @@ func (b *S3Backend) translateError(ctx context.Context, err error) error {
 		return fmt.Errorf("%w: %s has no %s", ErrNotFound, b.url, answer.Key)
 	case minio.NoSuchBucket:
 		return fmt.Errorf("%w: %w %s", ErrUnreachable, errNoBucket, b.url)
-	case "XMinioStorageFull", "QuotaExceeded", "XMinioAdminBucketQuotaExceeded", "InsufficientStorage":
-		return fmt.Errorf("%w in %s: %w", ErrFull, b.url, err)
 	case minio.AccessDenied:
 		return fmt.Errorf("%s refuses the access key: %w", b.url, accessDeniedError{err})
 	case minio.InvalidAccessKeyID, minio.SignatureDoesNotMatch:
@@ -315,6 +331,20 @@ func (b *S3Backend) translateError(ctx context.Context, err error) error {
 		return fmt.Errorf("%w: %s: %w", ErrUnreachable, b.url, err)
 	}
 	return fmt.Errorf("%s: %w", b.url, err)
+}
+
+func isFull(answer minio.ErrorResponse) bool {
+	switch answer.Code {
+	case "XMinioStorageFull", "QuotaExceeded", "XMinioAdminBucketQuotaExceeded", "InsufficientStorage":
+		return true
+	}
+	return answer.StatusCode == http.StatusInsufficientStorage || isAtCap(answer, "storage cap exceeded")
+}
+
+// isAtCap recognizes the caps of Backblaze B2 on storage, downloads and transactions. Only the text tells them from a
+// refused key.
+func isAtCap(answer minio.ErrorResponse, text string) bool {
+	return answer.StatusCode == http.StatusForbidden && strings.Contains(strings.ToLower(answer.Message), text)
 }
 
 // accessDeniedError wraps an S3 AccessDenied response so that it matches fs.ErrPermission.

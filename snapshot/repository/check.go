@@ -29,12 +29,14 @@ type CheckResult struct {
 // Check verifies that all blocks of every snapshot are present. If readData is set, it also reads
 // every pack and verifies the hashes. Damaged blocks are repaired from another copy in this
 // repository, in the other given repositories or from Options.FindSpare, and no new snapshot will reference a damaged pack.
-// A read-only backend is checked without repairs.
+// A backend that is read-only, or too full for a lock, is checked without repairs.
 func (r *Repository) Check(ctx context.Context, readData bool, repairSources ...*Repository) (CheckResult, error) {
 	w := r.newWriter(ctx, nil)
-	if err := r.putNotice(ctx, &w.lock); errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission) {
+	err := r.putNotice(ctx, &w.lock)
+	if errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission) || errors.Is(err, ErrFull) {
 		return r.checkReadOnly(ctx, readData)
-	} else if err != nil {
+	}
+	if err != nil {
 		return CheckResult{}, fmt.Errorf("check %s: %w", r.backend, err)
 	}
 	c := checker{r: r, w: w, packer: w.packer, others: repairSources, bad: map[Hash]bool{}, lost: map[Hash]BlockRef{}, healed: map[Hash]bool{}}

@@ -42,6 +42,8 @@ func (d *DirectoryBackend) path(name string) (string, error) {
 	return filepath.Join(d.Path, name), nil
 }
 
+var errNoRepository = errors.New("has no repository")
+
 // InitLayout creates the directories.
 func (d *DirectoryBackend) InitLayout(ctx context.Context, directories []string) error {
 	return d.do(ctx, func() error {
@@ -294,7 +296,7 @@ func (d *DirectoryBackend) translateError(err error) error {
 		return err
 	}
 	if !d.hasRepository() {
-		return fmt.Errorf("%w: %s has no repository; is the disk or share mounted?", ErrUnreachable, d.Path)
+		return fmt.Errorf("%w: %s %w; is the disk or share mounted?", ErrUnreachable, d.Path, errNoRepository)
 	}
 	return fmt.Errorf("%w: %w", ErrNotFound, err)
 }

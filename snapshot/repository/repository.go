@@ -95,8 +95,8 @@ func Init(ctx context.Context, backend Backend, options Options) (*Repository, e
 	switch _, err := backend.Get(ctx, headerFile, 0, 1); {
 	case err == nil:
 		return nil, fmt.Errorf("%w in %s", ErrExists, backend)
-	case !errors.Is(err, ErrNotFound) && !errors.Is(err, ErrUnreachable):
-		return nil, err
+	case !errors.Is(err, ErrNotFound) && !errors.Is(err, errNoBucket) && !errors.Is(err, errNoRepository):
+		return nil, err // an outage may hide a header, whose key would be lost
 	}
 	directories := []string{indexDir, snapshotsDir, workDir}
 	for _, digit := range hexDigits {
