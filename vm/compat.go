@@ -23,6 +23,7 @@ import (
 	"vmctl/vm/host"
 	"vmctl/vm/qmp"
 	"vmctl/vm/specs"
+	"vmctl/vm/tether"
 )
 
 // ErrQEMUIncompatible means that QEMU cannot load the state or provides an incompatible CPU. The
@@ -266,12 +267,17 @@ func withCompatMachine(
 	}
 	defer stderr.Close()
 	qemu.Stderr = stderr
-	if err := qemu.Start(); err != nil {
+	group, err := tether.Start(qemu)
+	if err != nil {
 		return err
 	}
 	exited := make(chan struct{})
 	go func() { defer close(exited); _ = qemu.Wait() }()
-	defer func() { _ = qemu.Process.Kill(); <-exited }()
+	defer func() {
+		_ = qemu.Process.Kill()
+		group.Kill() // swtpm
+		<-exited
+	}()
 	if m.monitor, err = dialCompatMachine(ctx, m.layout.AgentQMPSocket(), exited); err != nil {
 		output := m.stderrSuffix()
 		if isKVMInitFailure(output) { // do not return ErrQEMUIncompatible: a KVM failure may be transient and says nothing about the guest's hardware

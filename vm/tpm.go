@@ -103,7 +103,8 @@ func checkSwtpm() error {
 	return nil
 }
 
-// swtpmWrapperScript starts swtpm and then execs QEMU; swtpm is killed when that process exits. The
+// swtpmWrapperScript starts swtpm and then execs QEMU. swtpm is killed when that process exits or, where
+// AppArmor clears the parent-death signal, with their process group, which the caller must tether. The
 // script passes directories through TPM_PATH and the working directory, because a comma in a path
 // would break swtpm's option syntax.
 const swtpmWrapperScript = `mkdir -p "$1" && rm -f "$2" && cd "${2%/*}" || exit

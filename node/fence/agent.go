@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/tether"
 )
 
 // fenceAgent is a validated fence agent, ready to be invoked for a device.
@@ -236,7 +238,7 @@ func runFenceAgent(ctx context.Context, path string, input []byte) (*fenceResult
 	cmd.Dir, cmd.Env = "/", fenceEnv
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = bytes.NewReader(input), &r.stdout, &r.stderr
 	cmd.WaitDelay = killGracePeriod // a child that left the process group may hold the pipes open
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := context.Cause(ctx); err != nil {
 		return &r, err
 	}
@@ -244,7 +246,8 @@ func runFenceAgent(ctx context.Context, path string, input []byte) (*fenceResult
 	// thread that started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	if err := cmd.Start(); err != nil {
+	tethered, err := tether.Start(cmd)
+	if err != nil {
 		return &r, fmt.Errorf("start it: %w", err)
 	}
 	group := -cmd.Process.Pid
@@ -266,10 +269,8 @@ func runFenceAgent(ctx context.Context, path string, input []byte) (*fenceResult
 	waitError := waitExit(cmd.Process.Pid)
 	close(exited)
 	<-watched
-	// Kill any processes that the fence agent left behind. That is safe before cmd.Wait: until the
-	// agent is reaped, its process group ID cannot be reused.
-	_ = syscall.Kill(group, syscall.SIGKILL)
-	_ = cmd.Wait() // only the exit code matters
+	tethered.Kill() // what the fence agent has left behind
+	_ = cmd.Wait()  // only the exit code matters
 	if waitError != nil {
 		return &r, waitError
 	}

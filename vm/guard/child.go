@@ -12,6 +12,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/tether"
 )
 
 // child is the guard's handle on its QEMU process. Only reap collects the process, so the pid
@@ -19,6 +21,7 @@ import (
 type child struct {
 	pid        int
 	pidfd      int
+	group      *tether.Tether // QEMU and its swtpm
 	startTicks uint64
 	taskDirFD  int        // open descriptor of /proc/PID/task
 	buf        [4096]byte // getdents buffer
@@ -49,7 +52,8 @@ func spawn(l *LaunchConfig) (*child, error) {
 		Dir:   cmp.Or(l.Dir, "/"),
 		Env:   childEnv(l.Env),
 		Files: []uintptr{null.Fd(), log.Fd(), log.Fd()},
-		Sys:   &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, PidFD: &c.pidfd},
+		// In the guard's session, a frozen QEMU would get SIGCONT when the guard's death orphans its process group.
+		Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL, PidFD: &c.pidfd},
 	}
 	start := func() (err error) {
 		c.pid, err = syscall.ForkExec(program, l.Argv, attr)
@@ -65,7 +69,7 @@ func spawn(l *LaunchConfig) (*child, error) {
 		return nil, fmt.Errorf("start QEMU %s: %w", program, err)
 	}
 	if err := c.openHandles(); err != nil {
-		_ = syscall.Kill(c.pid, syscall.SIGKILL)
+		_ = syscall.Kill(-c.pid, syscall.SIGKILL)
 		_, _ = syscall.Wait4(c.pid, nil, 0, nil)
 		return nil, fmt.Errorf("watch QEMU (pid %d): %w", c.pid, err)
 	}
@@ -83,6 +87,11 @@ func (c *child) openHandles() (err error) {
 		return err
 	}
 	c.taskDirFD, err = unix.Open(dir+"/task", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+
+	c.group, err = tether.Attach(c.pid)
 	return err
 }
 
@@ -195,6 +204,7 @@ func (c *child) reap() (syscall.WaitStatus, bool) {
 }
 
 func (c *child) close() {
+	c.group.Kill()
 	_ = unix.Close(c.pidfd)
 	_ = unix.Close(c.taskDirFD)
 }

@@ -4,7 +4,8 @@
 // Each guest has its own guard, which runs as `vmctl guard CONFIGFILE` in a separate session or
 // systemd unit. The guard outlives the agent, so guests keep running while the agent restarts. When
 // the lease expires, the guard freezes QEMU on time, even if the agent is dead, stopped or busy.
-// QEMU cannot outlive its guard: the kernel kills it with the parent-death signal.
+// QEMU cannot outlive its guard: the kernel kills it with the parent-death signal, and its whole process
+// group through a tether, which AppArmor and SELinux cannot clear.
 //
 // The package knows nothing about specs, disks, peers or who assigns epochs.
 //

@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/tether"
 )
 
 // Accelerator names, as used by QEMU and in AccelProbeResult.Accel.
@@ -196,7 +198,7 @@ func (t accelProbe) run(ctx context.Context, image []byte) (probeOutcome, error)
 	cmd := exec.CommandContext(runCtx, t.qemu, t.qemuArgs()...)
 	cmd.Dir, cmd.Env = "/", t.env
 	cmd.ExtraFiles = append(cmd.ExtraFiles, file)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	cmd.WaitDelay = time.Second // a child of QEMU may keep the pipes open
 	output := &probeWatcher{stop: cancel}
 	cmd.Stdout, cmd.Stderr = output.guestWriter(), output.stderrWriter()
@@ -205,9 +207,12 @@ func (t accelProbe) run(ctx context.Context, image []byte) (probeOutcome, error)
 	// thread that started it exits.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	if err := cmd.Start(); err != nil {
+	group, err := tether.Start(cmd)
+	if err != nil {
 		return probeOutcome{}, fmt.Errorf("start QEMU to test %s: %w", t.accel, err)
 	}
+	defer group.Kill()
+
 	err = cmd.Wait()
 	if ctx.Err() != nil {
 		return probeOutcome{}, ctx.Err()

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"vmctl/vm/tether"
 )
 
 // Access lists what a tool may use besides the system's programs.
@@ -92,12 +94,16 @@ func (t Tool) start(ctx context.Context, prepare func(*syscall.SysProcAttr) erro
 		defer close(p.done)
 		command := t.command(ctx)
 		err := prepare(command.SysProcAttr)
+		var group *tether.Tether
 		if err == nil {
-			err = command.Start()
+			group, err = tether.Start(command)
 		}
-		if started <- err; err != nil {
+		started <- err
+		if err != nil {
 			return
 		}
+		defer group.Kill()
+
 		p.err = command.Wait()
 		if code := command.ProcessState.ExitCode(); code == exitCannotExecute || code == exitNotFound {
 			p.err = fmt.Errorf("cannot execute %s: let all users read it and its libraries, and list those outside /usr in jail-paths", t.Program)

@@ -29,6 +29,8 @@ func TestMain(m *testing.M) {
 		err = Tool{Program: "sh", Args: []string{"-c", os.Args[2]}, Stdout: os.Stdout}.Run(context.Background())
 	case len(os.Args) == 2 && os.Args[1] == "agent-of-fugitive":
 		err = Tool{Program: os.Args[0], Args: []string{"fugitive"}, Stdout: os.Stdout}.Run(context.Background())
+	case len(os.Args) == 2 && os.Args[1] == "agent-without-sandbox":
+		err = runWithoutSandbox()
 	case len(os.Args) == 2 && os.Args[1] == "fugitive": // only the main thread has a parent-death signal
 		go onDisposableThread(func() { _ = syscall.Exec("/bin/sh", []string{"sh", "-c", spinner}, nil) })
 		<-time.After(time.Minute)
@@ -39,6 +41,23 @@ func TestMain(m *testing.M) {
 	}
 	fmt.Println("result:", err)
 	syscall.Exit(0) // the race detector would delay os.Exit by a second
+}
+
+// runWithoutSandbox runs a tool that loses its parent-death signal. It passes the tool's output on once Start has returned.
+func runWithoutSandbox() error {
+	SetPolicy(Policy{Disabled: true})
+	printed, stdout, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+
+	tool := Tool{Program: "setpriv", Args: []string{"--pdeathsig", "clear", "sh", "-c", spinner}, Stdout: stdout, Stderr: os.Stdout}
+	_, err = tool.Start(context.Background())
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(os.Stdout, printed)
+	return err
 }
 
 const spinner = "ulimit -t 60; echo started; while :; do :; done"
@@ -200,6 +219,11 @@ func TestToolDiesWithTheAgent(t *testing.T) {
 	expectDeathWith(t, exec.Command(os.Args[0], "agent", "("+spinner+"); exit"))
 	expectDeathWith(t, exec.Command(os.Args[0], "agent", "exec setpriv --pdeathsig clear sh -c '"+spinner+"'"))
 	expectDeathWith(t, exec.Command(publicSelf(t), "agent-of-fugitive"))
+}
+
+func TestToolOutsideTheSandboxDiesWithTheAgent(t *testing.T) {
+	needtest.Programs(t, "setpriv")
+	expectDeathWith(t, exec.Command(os.Args[0], "agent-without-sandbox"))
 }
 
 func expectDeathWith(t *testing.T, agent *exec.Cmd) {
