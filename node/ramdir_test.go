@@ -76,6 +76,21 @@ func TestMountRAMDirWithSpace(t *testing.T) {
 	checkMountRAMDir(t, dir)
 }
 
+// mayMount is false for a user who shares PID 1's namespace but has no privileges, as in a container.
+func mayMount(t *testing.T) bool {
+	dir := t.TempDir()
+	err := unix.Mount("probe", dir, "tmpfs", 0, "")
+	if err != nil {
+		return false
+	}
+
+	err = unix.Unmount(dir, unix.MNT_DETACH)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return true
+}
+
 func checkMountRAMDir(t *testing.T, dir string) {
 	log := slog.New(slog.DiscardHandler)
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
@@ -91,7 +106,7 @@ func checkMountRAMDir(t *testing.T, dir string) {
 	mountRAMDir(dir, log)
 	check(os.Remove(ram), false)
 
-	isMounted := inHostMountNamespace()
+	isMounted := inHostMountNamespace() && mayMount(t)
 	unmount := mountRAMDir(dir, log)
 	check(os.WriteFile(ram, nil, 0o600), isMounted)
 	unmount()
