@@ -34,6 +34,7 @@ var programStarters = map[string][]string{
 	"vm/kmod/kmod.go":                     {"modprobe", "systemctl"},
 	"vm/sandbox/pid_namespace.go":         {"the first process of a tool's PID namespace"},
 	"vm/sandbox/tool.go":                  {"every tool that parses an image"},
+	"vm/scratch/process.go":               {"the server of the scratch files"},
 }
 
 func TestImagesAreParsedOnlyInTheSandbox(t *testing.T) {

@@ -10,20 +10,42 @@ import (
 	"time"
 
 	"vmctl/store/sparse"
-	"vmctl/vm"
 	"vmctl/vm/nbd"
 )
 
 // PointInTimeDiskReader holds the NBD connections that read a guest's disk as it was when the
-// snapshot was taken. View serves that data. RunningDisk is the running disk, and OverwrittenBlocks is the scratch file
-// to which QEMU copies a block before the guest overwrites it. RunningDisk and OverwrittenBlocks are queried only to
-// find holes. If both are nil, View is queried for holes instead, and accepts reads of any size and
-// alignment; see vm.PointInTimeNBDExports.
-type PointInTimeDiskReader struct{ View, RunningDisk, OverwrittenBlocks *nbd.Client }
+// snapshot was taken. Disk is the disk as it is now. OverwrittenBlocks has the old content of the blocks
+// that the guest has overwritten since, and is nil if the guest is stopped.
+type PointInTimeDiskReader struct{ Disk, OverwrittenBlocks *nbd.Client }
+
+// ReadAt fills p with the disk's content at the time of the snapshot.
+func (s PointInTimeDiskReader) ReadAt(p []byte, off int64) (int, error) {
+	n, err := s.Disk.ReadAt(p, off)
+	if err != nil || s.OverwrittenBlocks == nil {
+		return n, err
+	}
+
+	// QEMU saves a block before the guest overwrites it, so whatever was new in that read is saved by now.
+	for from, end := off, off+int64(n); from < end; {
+		run, err := dataBefore(s.OverwrittenBlocks, from, end)
+		if err != nil {
+			return 0, err
+		}
+		if run.End == 0 {
+			break
+		}
+
+		if _, err := s.OverwrittenBlocks.ReadAt(p[run.Start-off:run.End-off], run.Start); err != nil {
+			return 0, err
+		}
+		from = run.End
+	}
+	return n, nil
+}
 
 // Close closes the connections.
 func (s PointInTimeDiskReader) Close() (err error) {
-	for _, client := range []*nbd.Client{s.View, s.RunningDisk, s.OverwrittenBlocks} {
+	for _, client := range []*nbd.Client{s.Disk, s.OverwrittenBlocks} {
 		if client == nil {
 			continue
 		}
@@ -70,7 +92,7 @@ type viewSource struct {
 func (d *viewSource) get() (PointInTimeDiskReader, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.view.View != nil {
+	if d.view.Disk != nil {
 		return d.view, nil
 	}
 	var err error
@@ -83,7 +105,7 @@ func (d *viewSource) get() (PointInTimeDiskReader, error) {
 func (d *viewSource) shouldRetry(view PointInTimeDiskReader) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if view.View != nil && d.view == view {
+	if view.Disk != nil && d.view == view {
 		_ = view.Close()
 		d.view = PointInTimeDiskReader{}
 	}
@@ -116,12 +138,9 @@ func (d *viewSource) withRetry(do func(PointInTimeDiskReader) error) error {
 // ReadAt implements io.ReaderAt.
 func (d *viewSource) ReadAt(p []byte, off int64) (n int, err error) {
 	err = d.withRetry(func(s PointInTimeDiskReader) (err error) {
-		wanted := p[:min(int64(len(p)), max(0, s.View.Size()-off))]
-		if n = len(wanted); s.RunningDisk == nil {
-			_, err = s.View.ReadAt(wanted, off)
-			return err
-		}
-		return readPieces(s.View, wanted, off)
+		wanted := p[:min(int64(len(p)), max(0, s.Disk.Size()-off))]
+		n, err = s.ReadAt(wanted, off)
+		return err
 	})
 	if err == nil && n < len(p) {
 		err = io.EOF
@@ -129,32 +148,14 @@ func (d *viewSource) ReadAt(p []byte, off int64) (n int, err error) {
 	return n, err
 }
 
-// readPieces fills p from an NBD export. It splits the read into concurrent requests of at most
-// vm.PointInTimeReadSize bytes.
-func readPieces(view *nbd.Client, p []byte, off int64) error {
-	results := make(chan error, len(p)/vm.PointInTimeReadSize+2)
-	count := 0
-	for ; len(p) > 0; count++ {
-		length := min(int64(len(p)), vm.PointInTimeReadSize-off%vm.PointInTimeReadSize)
-		part, at := p[:length], off
-		go func() { _, err := view.ReadAt(part, at); results <- err }()
-		p, off = p[length:], off+length
-	}
-	var err error
-	for range count {
-		err = errors.Join(err, <-results)
-	}
-	return err
-}
-
 // NextDataRange implements repository.SparseSource.
 func (d *viewSource) NextDataRange(from int64) (run sparse.Range, err error) {
 	err = d.withRetry(func(s PointInTimeDiskReader) (err error) {
-		if s.RunningDisk == nil {
-			run, err = nextData(s.View, from)
+		if s.OverwrittenBlocks == nil {
+			run, err = nextData(s.Disk, from)
 			return err
 		}
-		run, err = dataInEither(s.RunningDisk, s.OverwrittenBlocks, from)
+		run, err = dataInEither(s.Disk, s.OverwrittenBlocks, from)
 		return err
 	})
 	switch {

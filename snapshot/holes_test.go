@@ -65,8 +65,7 @@ func TestOverwrittenBlocksAreSearchedOnce(t *testing.T) {
 	for i := range int64(32) {
 		now.runs = append(now.runs, sparse.Range{Start: i << 31, End: i<<31 + 4096})
 	}
-	shown := PointInTimeDiskReader{RunningDisk: dialExport(t, nbd.Export{Device: now}), OverwrittenBlocks: dialExport(t, nbd.Export{Device: old})}
-	shown.View = shown.RunningDisk
+	shown := PointInTimeDiskReader{Disk: dialExport(t, nbd.Export{Device: now}), OverwrittenBlocks: dialExport(t, nbd.Export{Device: old})}
 	disk := &viewSource{ctx: t.Context(), view: shown}
 	var found sparse.Ranges
 	run, err := disk.NextDataRange(0)

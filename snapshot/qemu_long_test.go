@@ -16,9 +16,9 @@ import (
 	"vmctl/store/seedtest"
 	"vmctl/store/sparse"
 	"vmctl/vm"
-	"vmctl/vm/disk"
 	"vmctl/vm/nbd"
 	"vmctl/vm/qmp/qmptest"
+	"vmctl/vm/scratch"
 	"vmctl/vm/specs"
 )
 
@@ -80,11 +80,9 @@ func (b *qemuFixture) open(ctx context.Context, _ int) (view PointInTimeDiskRead
 	socket := filepath.Join(b.dir, "nbd")
 	names, err := b.views.ExportOverNBD(ctx, 0, socket, "")
 	b.must(err)
-	view.View, err = nbd.Dial(ctx, socket, names.Snapshot)
+	view.Disk, err = nbd.Dial(ctx, socket, names.Live)
 	b.must(err)
-	view.RunningDisk, err = nbd.Dial(ctx, socket, names.Live)
-	b.must(err)
-	view.OverwrittenBlocks, err = nbd.Dial(ctx, socket, names.OverwrittenData)
+	view.OverwrittenBlocks, err = nbd.Dial(ctx, filepath.Join(b.dir, "old"), scratch.SavedExport("disk0"))
 	return view, err
 }
 
@@ -113,9 +111,10 @@ func TestSnapshotIsPointInTime(t *testing.T) {
 		was, err := os.ReadFile(b.image)
 		b.must(err)
 		id := fmt.Sprint(n)
-		scratch := filepath.Join(b.dir, "scratch"+id)
-		b.must(os.Mkdir(scratch, 0o700))
-		b.must(errors.Join(b.views.CreateScratchNodes(t.Context(), disk.QEMUImg{}, scratch), b.views.ActivateAtomically(t.Context(), id)))
+		server, err := b.views.Prepare(t.Context(), filepath.Join(b.dir, "old"), b.dir)
+		b.must(err)
+		t.Cleanup(server.Stop)
+		b.must(b.views.ActivateAtomically(t.Context(), id))
 		writing, done := make(chan struct{}), make(chan struct{})
 		go func() {
 			defer close(done)

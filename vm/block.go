@@ -82,7 +82,7 @@ type qmpObject = map[string]any
 // BlockNodeNames holds the names of the nodes in a disk's block graph.
 type BlockNodeNames struct {
 	Top         string // used by the device and the mirror job
-	BelowFilter string // a pass-through node below Top, whose child is replaced for a disk snapshot or a relocation
+	BelowFilter string // a pass-through node below Top, whose child is replaced for a relocation
 	Format      string // the format node
 	File        string
 }
@@ -158,8 +158,8 @@ func queryBlockNodes(ctx context.Context, monitor qmp.Executor) (map[string]bloc
 	return byName, nil
 }
 
-// reopenParent returns the node whose child blockdev-reopen must replace to take a snapshot of a
-// disk or to switch the disk to another file. That is the disk's BelowFilter node, or its Top node if an
+// reopenParent returns the node whose child blockdev-reopen must replace to switch a
+// disk to another file. That is the disk's BelowFilter node, or its Top node if an
 // earlier vmctl release started QEMU without BelowFilter.
 func reopenParent(graph map[string]blockNodeInfo, disk int) string {
 	if nodes := InitialBlockNodes(disk); graph[nodes.BelowFilter].Name == "" {
@@ -267,6 +267,29 @@ func (d BlockDevice) findJob(ctx context.Context, id string) (*jobInfo, error) {
 		return &jobs[i], nil
 	}
 	return nil, nil
+}
+
+// cancelJob cancels a job, if it exists, and waits until it is gone.
+func (d BlockDevice) cancelJob(ctx context.Context, id string) error {
+	for cancelled := false; ; {
+		info, err := d.findJob(ctx, id)
+		if err != nil || info == nil {
+			return err
+		}
+		switch {
+		case info.Status == "concluded":
+			err = d.execute(ctx, "job-dismiss", qmpObject{"id": id})
+		case !cancelled:
+			err = d.execute(ctx, "job-cancel", qmpObject{"id": id})
+			cancelled = err == nil // an error means the job has changed state
+		}
+		if err != nil && ctx.Err() != nil {
+			return fmt.Errorf("cancel the copy of a disk: %w", err)
+		}
+		if !wait.Sleep(ctx, fastPollInterval) {
+			return fmt.Errorf("cancel the copy of a disk: %w", context.Cause(ctx))
+		}
+	}
 }
 
 // CheckDiskFileSizeLimit returns disk.ErrTooLarge if the file system cannot hold the file at the

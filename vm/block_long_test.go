@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"testing"
 
-	"vmctl/vm/disk"
 	"vmctl/vm/qmp"
 )
 
@@ -74,10 +73,7 @@ func TestViewInterruptedAnywhere(t *testing.T) {
 	for commands := 0; ; commands++ {
 		b.write()
 		views := PointInTimeViews{{Monitor: &dyingMonitor{b.qemu, commands}, Name: "disk"}}
-		err := views.CreateScratchNodes(t.Context(), disk.QEMUImg{}, b.scratch())
-		if err == nil {
-			err = views.ActivateAtomically(t.Context(), "x")
-		}
+		_, err := b.startView(views, "x", b.scratch())
 		b.write()
 		if err == nil {
 			_, err = views.ExportOverNBD(t.Context(), 0, filepath.Join(b.dir, "nbd"), "x")
@@ -93,6 +89,7 @@ func TestViewInterruptedAnywhere(t *testing.T) {
 			t.Fatalf("interrupted after %d commands: %v", commands, err)
 		}
 		b.checkDisk(fmt.Sprintf("cut after %d commands", commands))
+		b.checkNoView(fmt.Sprintf("cut after %d commands", commands))
 		if err == nil {
 			if commands < 10 {
 				t.Errorf("the view completed after only %d commands", commands)

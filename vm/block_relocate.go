@@ -307,7 +307,7 @@ func (p writeThrottle) afterPass(copied, written int64, took time.Duration) writ
 // comes with a nonempty currentPath concerns only the cleanup, such as closing the other image.
 func (d BlockDevice) CommitOrAbortRelocation(ctx context.Context, wantedPath string) (currentPath, format string, err error) {
 	defer d.images.release(ctx, d, heldForRelocation)
-	if err := d.cancelRelocationJob(ctx); err != nil {
+	if err := d.cancelJob(ctx, d.relocationJobID()); err != nil {
 		return "", "", err
 	}
 	graph, err := queryBlockNodes(ctx, d.Monitor)
@@ -388,27 +388,4 @@ func (d BlockDevice) removeUnused(ctx context.Context, graph map[string]blockNod
 		}
 	}
 	return nil
-}
-
-// cancelRelocationJob cancels the relocation's copy job, if any, and waits until it is gone.
-func (d BlockDevice) cancelRelocationJob(ctx context.Context) error {
-	for cancelled := false; ; {
-		info, err := d.relocationJob(ctx)
-		if err != nil || info == nil {
-			return err
-		}
-		switch {
-		case info.Status == "concluded":
-			err = d.execute(ctx, "job-dismiss", qmpObject{"id": d.relocationJobID()})
-		case !cancelled:
-			err = d.execute(ctx, "job-cancel", qmpObject{"id": d.relocationJobID()})
-			cancelled = err == nil // an error means the job has changed state
-		}
-		if err != nil && ctx.Err() != nil {
-			return fmt.Errorf("cancel the copy of a disk: %w", err)
-		}
-		if !wait.Sleep(ctx, fastPollInterval) {
-			return fmt.Errorf("cancel the copy of a disk: %w", context.Cause(ctx))
-		}
-	}
 }

@@ -138,7 +138,8 @@ func TestDiscardsWaitForViewsAndRelocations(t *testing.T) {
 	expect("before Open", false)
 	expect("after Open", true, discarder.Open(ctx))
 	views := PointInTimeViews{d}
-	expect("with a view", false, views.CreateScratchNodes(ctx, disk.QEMUImg{}, t.TempDir()), views.ActivateAtomically(ctx, "x"))
+	_, err := b.startView(views, "x", t.TempDir())
+	expect("with a view", false, err)
 	successor := NewImageDiscarder(b.qemu.PID, []BlockDevice{d})
 	if err := successor.Open(ctx); err != nil || len(successor.files) != 0 {
 		t.Errorf("the next agent opens an image that has a view (%v)", err)

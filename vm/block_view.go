@@ -5,36 +5,31 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 
-	"vmctl/vm/disk"
-	"vmctl/vm/qmp"
+	"vmctl/vm/scratch"
+	"vmctl/vm/wait"
 )
 
 // A view is a point-in-time image of a disk that the guest keeps writing to (QEMU's "image
-// fleecing"). Data is copied to a scratch file before the guest overwrites it:
+// fleecing"). A backup job copies each cluster to the scratch server before the guest overwrites it:
 //
-//	device -> low -> c (copy-before-write) -> d -> f
-//	                 `-> o (old data of d) -> s (scratch file)
-//	reader -> v (snapshot-access) -> c
+//	device -> low -> c (the backup job's filter) -> d -> f
+//	                 `-> o -> the mirror job's filter -> n (null-co)
+//	                          `-> s (NBD client of the scratch server)
 //
-// A slow or full scratch file breaks the view rather than the guest's write.
+// A backup job fails the guest's write if its target fails, whereas a mirror job only pauses. The backup
+// job therefore writes to a node that cannot fail, and a mirror job passes the data on.
+//
+// RHEL's QEMU lets only its own jobs open the filters, and has the other drivers on its whitelist.
 
-// PointInTimeReadSize is the largest read from a point-in-time view of a disk (QEMU's snapshot-access
-// node), and the required alignment. It avoids a bug in QEMU before 8.0: a read of several clusters
-// returns the live data if the guest has overwritten the first cluster but not all of them. Because
-// of the same bug, callers must not query a view for holes.
-const PointInTimeReadSize = 64 << 10
-
-// PointInTimeNBDExports holds the NBD export names for reading a snapshot of one disk of a running
-// guest. Snapshot is the disk as it was at the snapshot, and Live is the disk as it is now. OverwrittenData is the
-// scratch file to which QEMU copies data before the guest overwrites it. To find the snapshot's
-// allocated clusters, query Live first and then OverwrittenData; each such cluster is allocated in at least one
-// of them.
+// PointInTimeNBDExports holds the names of QEMU's NBD exports for reading a snapshot of one disk of a
+// running guest.
 type PointInTimeNBDExports struct {
-	Snapshot, Live, OverwrittenData string
+	// Live is the disk as it is now. The snapshot is what a reader finds there, overlaid with what it finds
+	// afterwards in scratch.SavedExport.
+	Live string
 	// ChangedBlocks is the export with the dirty bitmap named ChangedBlocksBitmapName, which marks what the guest
 	// may have written since an earlier snapshot. ChangedBlocks is empty if those writes are unknown.
 	ChangedBlocks string
@@ -47,83 +42,115 @@ const ChangedBlocksBitmapName = "changes"
 // view began.
 const sincePrefix = "since-"
 
-// cbwTimeoutSeconds is how long a guest write waits for the old data to be copied. QEMU before 9.1
-// supports at most 4.
-const cbwTimeoutSeconds = 3
+// scratchJobPrefix starts the ID of each mirror job to the scratch server.
+const scratchJobPrefix = "scratch"
+
+func (d BlockDevice) scratchJobID() string { return fmt.Sprint(scratchJobPrefix, d.SlotNumber) }
+
+func (d BlockDevice) backupJobID() string { return fmt.Sprintf("view%d", d.SlotNumber) }
 
 func (d BlockDevice) cbwNode() string { return fmt.Sprintf("c%d", d.SlotNumber) }
 
 func (d BlockDevice) oldDataNode() string { return fmt.Sprintf("o%d", d.SlotNumber) }
 
+func (d BlockDevice) nullNode() string { return fmt.Sprintf("n%d", d.SlotNumber) }
+
 func (d BlockDevice) scratchNode() string { return fmt.Sprintf("s%d", d.SlotNumber) }
 
-func (d BlockDevice) viewNode() string { return fmt.Sprintf("v%d", d.SlotNumber) }
-
 func (d BlockDevice) viewExports() PointInTimeNBDExports {
-	n := d.SlotNumber
-	return PointInTimeNBDExports{fmt.Sprintf("view%d", n), fmt.Sprintf("now%d", n), fmt.Sprintf("old%d", n), fmt.Sprintf("changed%d", n)}
+	return PointInTimeNBDExports{fmt.Sprintf("now%d", d.SlotNumber), fmt.Sprintf("changed%d", d.SlotNumber)}
 }
 
 // isViewExport reports whether id is one of the names that viewExports returns.
 func isViewExport(id string) bool {
-	return slices.Contains([]string{"view", "now", "old", "changed"}, strings.TrimRight(id, "0123456789"))
+	return slices.Contains([]string{"now", "changed"}, strings.TrimRight(id, "0123456789"))
 }
 
-// errNoViews means that QEMU's driver whitelist excludes the block drivers that a point-in-time
-// view needs.
-var errNoViews = errors.New("QEMU on this host cannot capture the disks of a running guest " +
-	"(the builds of RHEL, Alma and Rocky lack the copy-before-write driver): shut the guest down first")
-
-// prepareView adds an inactive copy-before-write filter for the disk to QEMU, with a new, empty
-// scratch file as its target.
-func (d BlockDevice) prepareView(ctx context.Context, tool disk.QEMUImg, scratch string) error {
+// addScratchNodes builds the target of the disk's backup job, and connects it to the scratch server.
+func (d BlockDevice) addScratchNodes(ctx context.Context, socket string, size int64) error {
 	d.images.hold(d, heldForView)
-	graph, err := queryBlockNodes(ctx, d.Monitor)
-	if err != nil {
-		return err
-	}
-	used, _ := activeNodes(graph, d.SlotNumber)
-	if err := tool.Create(ctx, disk.CreateOptions{Path: scratch, Format: "raw", Size: graph[used.Top].Image.Size}); err != nil {
-		return err
-	}
-	for _, add := range []qmpObject{
-		{"driver": "file", "node-name": d.scratchNode(), "filename": scratch, "aio": "threads", "discard": "unmap"},
-		{"driver": "raw", "node-name": d.oldDataNode(), "file": d.scratchNode(), "discard": "unmap"},
-		{
-			"driver": "copy-before-write", "node-name": d.cbwNode(), "file": used.Format, "target": d.oldDataNode(),
-			"on-cbw-error": "break-snapshot", "cbw-timeout": cbwTimeoutSeconds, "discard": "unmap",
-		},
+
+	filter := fmt.Sprintf("scratch-mirror%d", d.SlotNumber)
+	for _, step := range []struct {
+		command string
+		args    qmpObject
+	}{
+		// Without a reconnect-delay, a write fails at once when the server is gone.
+		{"blockdev-add", qmpObject{
+			"driver": "nbd", "node-name": d.scratchNode(), "export": scratch.TargetExport(d.Name), "server": qmpObject{"type": "unix", "path": socket},
+		}},
+		{"blockdev-add", qmpObject{"driver": "null-co", "node-name": d.nullNode(), "size": size, "read-zeroes": true}},
+		// A job that ended at an error would free its bitmaps under the writes in flight.
+		{"blockdev-mirror", qmpObject{
+			"job-id": d.scratchJobID(), "device": d.nullNode(), "target": d.scratchNode(), "filter-node-name": filter, "sync": "none",
+			"copy-mode": "write-blocking", "on-target-error": "stop", "granularity": scratch.ClusterSize, "buf-size": scratch.ClusterSize,
+		}},
+		// The mirror job's own nodes cannot be the target of another job.
+		{"blockdev-add", qmpObject{"driver": "raw", "node-name": d.oldDataNode(), "file": filter}},
 	} {
-		err := d.execute(ctx, "blockdev-add", add)
-		var refused *qmp.Error
-		if errors.As(err, &refused) && strings.Contains(refused.Description, "is not whitelisted") {
-			return fmt.Errorf("%w (%w)", errNoViews, err)
-		}
-		if err != nil {
-			return fmt.Errorf("set up copy-before-write to %s: %w", scratch, err)
-		}
-	}
-	return nil
-}
-
-// PointInTimeViews takes temporary snapshots, called views, of all disks of a running guest. It
-// uses QEMU's copy-before-write filter ("image fleecing").
-type PointInTimeViews []BlockDevice
-
-// CreateScratchNodes creates the scratch files and block nodes of the point-in-time views.
-// scratchDir is an existing empty directory. The caller must call RemoveAll, even after an error.
-func (v PointInTimeViews) CreateScratchNodes(ctx context.Context, tool disk.QEMUImg, scratchDir string) error {
-	for _, d := range v {
-		if err := d.prepareView(ctx, tool, filepath.Join(scratchDir, d.Name)); err != nil {
+		if err := d.execute(ctx, step.command, step.args); err != nil {
 			return err
 		}
 	}
-	return nil
+	return d.awaitScratchJob(ctx)
 }
 
-// ActivateAtomically inserts the copy-before-write filters of all disks in one step, so that the
-// disks' snapshots show the same point in time. It also starts to record the guest's writes in
-// dirty bitmaps named after viewName.
+// awaitScratchJob waits until the mirror job passes writes on.
+func (d BlockDevice) awaitScratchJob(ctx context.Context) error {
+	for {
+		job, err := d.findJob(ctx, d.scratchJobID())
+		switch {
+		case err != nil:
+			return err
+		case job == nil:
+			return errors.New("QEMU has aborted the mirror job")
+		case job.Status == "ready":
+			return nil
+		}
+
+		if !wait.Sleep(ctx, fastPollInterval) {
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// PointInTimeViews takes temporary snapshots, called views, of all disks of a running guest.
+type PointInTimeViews []BlockDevice
+
+// Prepare starts a scratch server on socket, with its files in the existing directory scratchDir, and
+// connects QEMU to it. The caller must call RemoveAll, even after an error, and then stop the server,
+// which is nil after an error and for a guest without disks.
+func (v PointInTimeViews) Prepare(ctx context.Context, socket, scratchDir string) (*scratch.Server, error) {
+	if len(v) == 0 {
+		return nil, nil
+	}
+
+	sizes := map[string]int64{}
+	for _, d := range v {
+		_, size, err := queryDiskNodes(ctx, d.Monitor, d.SlotNumber)
+		if err != nil {
+			return nil, err
+		}
+		sizes[d.Name] = size[0]
+	}
+
+	server, err := scratch.Start(ctx, socket, scratch.Config{Dir: scratchDir, DiskSizes: sizes})
+	if err != nil {
+		return nil, err
+	}
+
+	for _, d := range v {
+		if err := d.addScratchNodes(ctx, socket, sizes[d.Name]); err != nil {
+			server.Stop()
+			return nil, fmt.Errorf("connect disk %s to its scratch file: %w", d.Name, err)
+		}
+	}
+	return server, nil
+}
+
+// ActivateAtomically starts the backup jobs of all disks in one step, so that the disks' snapshots
+// show the same point in time. It also starts to record the guest's writes in dirty bitmaps named
+// after viewName.
 func (v PointInTimeViews) ActivateAtomically(ctx context.Context, viewName string) error {
 	if len(v) == 0 {
 		return nil
@@ -132,20 +159,17 @@ func (v PointInTimeViews) ActivateAtomically(ctx context.Context, viewName strin
 	if err != nil {
 		return err
 	}
-	var options []qmpObject
-	for _, d := range v {
-		options = append(options, d.rawNode(reopenParent(graph, d.SlotNumber), d.cbwNode()))
-	}
-	if err := v[0].execute(ctx, "blockdev-reopen", qmpObject{"options": options}); err != nil {
-		return fmt.Errorf("insert the copy-before-write filters: %w", err)
-	}
+
 	var actions []qmpObject
-	for _, d := range v { // use the top node, which stays in place when the disk moves to another file
-		bitmap := qmpObject{"node": InitialBlockNodes(d.SlotNumber).Top, "name": sincePrefix + viewName, "granularity": dirtyChunk}
-		actions = append(actions, qmpObject{"type": "block-dirty-bitmap-add", "data": bitmap})
+	for _, d := range v {
+		used, _ := activeNodes(graph, d.SlotNumber)
+		backup := qmpObject{"job-id": d.backupJobID(), "device": used.Format, "target": d.oldDataNode(), "sync": "none", "filter-node-name": d.cbwNode()}
+		// The top node stays in place when the disk moves to another file.
+		bitmap := qmpObject{"node": used.Top, "name": sincePrefix + viewName, "granularity": dirtyChunk}
+		actions = append(actions, qmpObject{"type": "block-dirty-bitmap-add", "data": bitmap}, qmpObject{"type": "blockdev-backup", "data": backup})
 	}
 	if err := v[0].execute(ctx, "transaction", qmpObject{"actions": actions}); err != nil {
-		return fmt.Errorf("add dirty bitmaps to the disks: %w", err)
+		return fmt.Errorf("start the backup jobs of the disks: %w", err)
 	}
 	return nil
 }
@@ -201,7 +225,7 @@ func (v PointInTimeViews) DropBitmaps(ctx context.Context, drop func(name string
 	return nil
 }
 
-// ExportOverNBD exports the point-in-time view of a disk on QEMU's NBD server at nbdSocket. If
+// ExportOverNBD exports a disk that has a point-in-time view on QEMU's NBD server at nbdSocket. If
 // baseView names an earlier view, a bitmap of the writes since that view is exported too.
 // It may be called again for the same view.
 func (v PointInTimeViews) ExportOverNBD(ctx context.Context, diskIndex int, nbdSocket, baseView string) (PointInTimeNBDExports, error) {
@@ -216,7 +240,9 @@ func (v PointInTimeViews) ExportOverNBD(ctx context.Context, diskIndex int, nbdS
 // The guest may be running.
 func (v PointInTimeViews) RemoveAll(ctx context.Context) (err error) {
 	for _, d := range v {
-		err = errors.Join(err, d.endView(ctx))
+		if failed := d.endView(ctx); failed != nil {
+			err = errors.Join(err, fmt.Errorf("remove the point-in-time view of disk %s: %w", d.Name, failed))
+		}
 	}
 	return err
 }
@@ -227,16 +253,10 @@ func (d BlockDevice) exportView(ctx context.Context, socket string, names PointI
 		return err
 	}
 	used, _ := activeNodes(graph, d.SlotNumber)
-	if graph[d.viewNode()].Name == "" {
-		node := qmpObject{"driver": "snapshot-access", "node-name": d.viewNode(), "file": d.cbwNode(), "read-only": true}
-		if err := d.execute(ctx, "blockdev-add", node); err != nil {
-			return fmt.Errorf("open the point-in-time view of a disk: %w", err)
-		}
-	}
 	if err := d.ensureNBDServer(ctx, socket); err != nil {
 		return fmt.Errorf("export the point-in-time view of a disk: %w", err)
 	}
-	nodeByExport := map[string]string{names.Snapshot: d.viewNode(), names.Live: used.Format, names.OverwrittenData: d.oldDataNode()}
+	nodeByExport := map[string]string{names.Live: used.Format}
 	if names.ChangedBlocks != "" {
 		top := InitialBlockNodes(d.SlotNumber).Top
 		nodeByExport[names.ChangedBlocks] = top
@@ -277,35 +297,62 @@ func (d BlockDevice) endView(ctx context.Context) error {
 	if err != nil || graph[d.scratchNode()].Name == "" {
 		return err
 	}
+
 	names := d.viewExports()
-	if _, err := d.removeExports(ctx, func(id, _ string) bool {
-		return id == names.Snapshot || id == names.Live || id == names.OverwrittenData || id == names.ChangedBlocks
-	}); err != nil {
+	if _, err := d.removeExports(ctx, func(id, _ string) bool { return id == names.Live || id == names.ChangedBlocks }); err != nil {
 		return err
-	}
-	if graph[d.viewNode()].Name != "" {
-		if err := d.execute(ctx, "blockdev-del", qmpObject{"node-name": d.viewNode()}); err != nil {
-			return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
-		}
 	}
 	top := InitialBlockNodes(d.SlotNumber).Top
 	if graph[top].hasBitmap(ChangedBlocksBitmapName) {
 		if err := d.execute(ctx, "block-dirty-bitmap-remove", qmpObject{"node": top, "name": ChangedBlocksBitmapName}); err != nil {
-			return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
+			return err
 		}
 	}
-	used, _ := activeNodes(graph, d.SlotNumber)
-	// Take the copy-before-write filter out of the disk's chain. This is a no-op if the filter was
-	// never inserted.
-	if err := d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode(reopenParent(graph, d.SlotNumber), used.Format)}}); err != nil {
-		return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
+	if graph[d.nullNode()].Name == "" && graph[d.cbwNode()].Name != "" {
+		if err := d.removeOwnFilter(ctx, graph); err != nil {
+			return err
+		}
 	}
-	for _, name := range []string{d.cbwNode(), d.oldDataNode(), d.scratchNode()} {
+
+	// The backup job ends first, because QEMU crashes if it cancels a mirror job with writes in flight.
+	if err := d.cancelJob(ctx, d.backupJobID()); err != nil {
+		return err
+	}
+	if err := d.deleteNodes(ctx, graph, d.oldDataNode()); err != nil {
+		return err
+	}
+	if err := d.cancelJob(ctx, d.scratchJobID()); err != nil {
+		return err
+	}
+	return d.deleteNodes(ctx, graph, d.nullNode(), d.scratchNode())
+}
+
+// removeOwnFilter removes the filter of a view that release 0.5.0 has left, which opened it without a job.
+func (d BlockDevice) removeOwnFilter(ctx context.Context, graph map[string]blockNodeInfo) error {
+	reader := fmt.Sprintf("v%d", d.SlotNumber)
+	if _, err := d.removeExports(ctx, func(_, node string) bool { return node == reader || node == d.oldDataNode() }); err != nil {
+		return err
+	}
+	if err := d.deleteNodes(ctx, graph, reader); err != nil {
+		return err
+	}
+
+	used, _ := activeNodes(graph, d.SlotNumber)
+	unfiltered := d.rawNode(reopenParent(graph, d.SlotNumber), used.Format)
+	if err := d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{unfiltered}}); err != nil {
+		return err
+	}
+	return d.deleteNodes(ctx, graph, d.cbwNode())
+}
+
+// deleteNodes deletes those of the named nodes that are in graph.
+func (d BlockDevice) deleteNodes(ctx context.Context, graph map[string]blockNodeInfo, names ...string) error {
+	for _, name := range names {
 		if graph[name].Name == "" {
 			continue
 		}
 		if err := d.execute(ctx, "blockdev-del", qmpObject{"node-name": name}); err != nil {
-			return fmt.Errorf("remove the point-in-time view of a disk: %w", err)
+			return err
 		}
 	}
 	return nil

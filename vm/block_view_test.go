@@ -2,31 +2,69 @@ package vm
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"vmctl/store/needtest"
 	"vmctl/vm/disk"
-	"vmctl/vm/qmp"
+	"vmctl/vm/nbd"
+	"vmctl/vm/scratch"
 )
 
-// readView reads a view in requests of PointInTimeReadSize.
-func (b *diskFixture) readView(socket string, exports PointInTimeNBDExports) []byte {
-	b.t.Helper()
-	path := filepath.Join(b.dir, "seen.raw")
-	input := "if=nbd+unix:///" + exports.Snapshot + "?socket=" + socket
-	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", fmt.Sprintf("bs=%d", PointInTimeReadSize), input, "of="+path).CombinedOutput()
+func (b *diskFixture) scratchSocket() string { return filepath.Join(b.dir, "old") }
+
+// startView opens the views. Their scratch server runs until the test ends.
+func (b *diskFixture) startView(views PointInTimeViews, name, dir string) (*scratch.Server, error) {
+	server, err := views.Prepare(b.t.Context(), b.scratchSocket(), dir)
 	if err != nil {
-		b.t.Fatalf("%v: %s", err, out)
+		return nil, err
 	}
-	return b.content(path)
+	b.t.Cleanup(server.Stop)
+	return server, views.ActivateAtomically(b.t.Context(), name)
+}
+
+// readView returns the disk, overlaid with the clusters that the scratch server has saved.
+func (b *diskFixture) readView(socket string, exports PointInTimeNBDExports) ([]byte, error) {
+	b.t.Helper()
+	live, err := nbd.Dial(b.t.Context(), socket, exports.Live)
+	must(b.t, err)
+	defer live.Close()
+	seen := make([]byte, testDiskSize)
+	_, err = live.ReadAt(seen, 0)
+	must(b.t, err)
+
+	saved, err := nbd.Dial(b.t.Context(), b.scratchSocket(), scratch.SavedExport("disk"))
+	if err != nil {
+		return nil, err
+	}
+	defer saved.Close()
+	extents, err := saved.BlockStatus(0, testDiskSize)
+	at := int64(0)
+	for _, e := range extents {
+		if !e.Zero {
+			_, readErr := saved.ReadAt(seen[at:at+e.Length], at)
+			err = errors.Join(err, readErr)
+		}
+		at += e.Length
+	}
+	return seen, err
+}
+
+// checkNoView fails if anything of a view is left in QEMU.
+func (b *diskFixture) checkNoView(what string) {
+	b.t.Helper()
+	for _, name := range b.nodeNames() {
+		if strings.ContainsAny(name[:1], "cnosv") {
+			b.t.Errorf("%s: leftover node %s", what, name)
+		}
+	}
 }
 
 func (b *diskFixture) content(path string) []byte {
@@ -55,10 +93,10 @@ func (b *diskFixture) nodeNames() (names []string) {
 
 // TestView checks that a view keeps showing its point in time while the guest overwrites, discards
 // and zeroes data, with and without a mirror. The mirror must receive all writes, and RemoveAll must
-// leave no nodes behind.
+// leave no nodes behind. QEMU has RHEL's whitelist.
 func TestView(t *testing.T) {
 	b := newDiskFixture(t)
-	views, socket := PointInTimeViews{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
+	views, socket := PointInTimeViews{{Monitor: rhelMonitor{b.qemu}, Name: "disk"}}, filepath.Join(b.dir, "nbd")
 	for n, mirrored := range []bool{false, true, true} {
 		if mirrored && n == 1 {
 			b.startMirror()
@@ -68,10 +106,8 @@ func TestView(t *testing.T) {
 		}
 		b.qemu.RunQEMUIO(t, "flush")
 		was := b.content(b.record)
-		createErr := views.CreateScratchNodes(t.Context(), disk.QEMUImg{}, b.scratch())
-		if err := errors.Join(createErr, views.ActivateAtomically(t.Context(), fmt.Sprint(n))); err != nil {
-			t.Fatal(err)
-		}
+		_, err := b.startView(views, fmt.Sprint(n), b.scratch())
+		must(t, err)
 		for range 20 {
 			b.write()
 		}
@@ -80,6 +116,8 @@ func TestView(t *testing.T) {
 		b.qemu.RunQEMUIO(t, "discard 3M 64k")
 		b.qemu.RunQEMUIO(t, "discard 0 1M")
 		b.qemu.RunQEMUIO(t, "write -P 7 0 64k")
+		b.qemu.RunQEMUIO(t, fmt.Sprintf("write -P 8 %dM 4k", 40+n))
+		b.qemu.RunQEMUIO(t, "write -z -u 4M 34M")
 		b.qemu.RunQEMUIO(t, "flush")
 		bases, err := views.IncrementalBases(t.Context())
 		if err != nil || len(bases) != min(n+1, 2) || bases[0] != fmt.Sprint(n) {
@@ -96,7 +134,9 @@ func TestView(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if seen := b.readView(socket, names); !bytes.Equal(seen, was) {
+		seen, err := b.readView(socket, names)
+		must(t, err)
+		if !bytes.Equal(seen, was) {
 			t.Errorf("round %d: the view differs from the disk at capture time: %s", n, differences(seen, was))
 		}
 		if bytes.Equal(b.content(b.record), was) {
@@ -111,50 +151,8 @@ func TestView(t *testing.T) {
 				t.Errorf("round %d: the mirror has lost writes", n)
 			}
 		}
-		for _, name := range b.nodeNames() {
-			if strings.ContainsAny(name[:1], "cosv") {
-				t.Errorf("round %d: leftover node %s", n, name)
-			}
-		}
+		b.checkNoView(fmt.Sprint("round ", n))
 		b.write()
-	}
-}
-
-// whitelistQEMU fakes a QEMU with a block driver whitelist, like RHEL's.
-type whitelistQEMU map[string]bool // the names of its nodes
-
-func (l whitelistQEMU) Execute(_ context.Context, command string, args, reply any) error {
-	a, _ := args.(qmpObject)
-	name, _ := a["node-name"].(string)
-	switch command {
-	case "query-named-block-nodes":
-		var nodes []qmpObject
-		for name := range l {
-			nodes = append(nodes, qmpObject{"node-name": name, "image": qmpObject{"virtual-size": testDiskSize}})
-		}
-		data, err := json.Marshal(nodes)
-		return errors.Join(err, json.Unmarshal(data, reply))
-	case "blockdev-add":
-		if driver := a["driver"]; driver != "file" && driver != "raw" {
-			return &qmp.Error{Command: command, Class: qmp.ClassGeneric, Description: fmt.Sprintf("Driver '%s' is not whitelisted", driver)}
-		}
-		l[name] = true
-	case "blockdev-del":
-		delete(l, name)
-	}
-	return nil
-}
-
-// TestViewUnsupported checks that the error advises the user when QEMU lacks the drivers for views,
-// and that no nodes are left behind.
-func TestViewUnsupported(t *testing.T) {
-	qemu := whitelistQEMU{"top0": true, "d0": true, "f0": true}
-	views := PointInTimeViews{{Monitor: qemu, Name: "disk"}}
-	if err := views.CreateScratchNodes(t.Context(), disk.QEMUImg{}, t.TempDir()); err == nil || !strings.Contains(err.Error(), "shut the guest down first") {
-		t.Errorf("prepare: %v", err)
-	}
-	if err := views.RemoveAll(t.Context()); err != nil || len(qemu) != 3 {
-		t.Errorf("End: %v; remaining nodes %v", err, qemu)
 	}
 }
 
@@ -199,11 +197,43 @@ func (b *diskFixture) startMirror() {
 	}
 }
 
-// TestViewScratchFull makes the guest overwrite more than fits in the scratch file. Reading the
-// view must fail, and the guest must be unaffected.
+// overwriteAfterLoss makes the guest overwrite its data while the view cannot keep it. Each write must
+// reach the disk, reading the view must fail, and the next view must work.
+func (b *diskFixture) overwriteAfterLoss(views PointInTimeViews) {
+	b.t.Helper()
+	ctx, socket := b.t.Context(), filepath.Join(b.dir, "nbd")
+	for range 32 {
+		b.write()
+	}
+	b.qemu.RunQEMUIO(b.t, "flush")
+	content := b.content(b.record)
+	for i := b.wrote - 31; i <= b.wrote; i++ {
+		if got := content[i%32<<20]; got != byte(i%250+1) {
+			b.t.Errorf("write %d has not reached the disk", i)
+		}
+	}
+
+	names, err := views.ExportOverNBD(ctx, 0, socket, "")
+	must(b.t, err)
+	if _, err := b.readView(socket, names); err == nil {
+		b.t.Error("a view that lost data is still readable")
+	}
+	must(b.t, views.RemoveAll(ctx))
+	b.checkNoView("after a lost view")
+
+	_, err = b.startView(views, "next", b.scratch())
+	must(b.t, err)
+	b.write()
+	names, err = views.ExportOverNBD(ctx, 0, socket, "")
+	must(b.t, err)
+	seen, err := b.readView(socket, names)
+	if err != nil || !bytes.Equal(seen, content) {
+		b.t.Errorf("the next view differs from the disk (%v): %s", err, differences(seen, content))
+	}
+}
+
 func TestViewScratchFull(t *testing.T) {
 	needtest.Root(t)
-	// Mount first, because a QEMU in its own mount namespace does not see later mounts.
 	small := t.TempDir()
 	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=512k", "none", small).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -213,24 +243,71 @@ func TestViewScratchFull(t *testing.T) {
 	for range 32 {
 		b.write()
 	}
-	views, socket := PointInTimeViews{{Monitor: b.qemu, Name: "disk"}}, filepath.Join(b.dir, "nbd")
-	if err := errors.Join(views.CreateScratchNodes(t.Context(), disk.QEMUImg{}, small), views.ActivateAtomically(t.Context(), "x")); err != nil {
-		t.Fatal(err)
+
+	views := PointInTimeViews{{Monitor: rhelMonitor{b.qemu}, Name: "disk"}}
+	server, err := b.startView(views, "x", small)
+	must(t, err)
+	b.overwriteAfterLoss(views)
+	if err := server.Err(); err == nil || !strings.Contains(err.Error(), disk.ErrFreeSpaceReserved.Error()) {
+		t.Errorf("the server has ended with %v, and should have left the guests their reserve", err)
 	}
-	for range 32 {
-		b.write()
+}
+
+// TestViewLosesItsServer covers a dead agent, with which the server ends, and a connection that QEMU has cut.
+func TestViewLosesItsServer(t *testing.T) {
+	for name, lose := range map[string]func(*diskFixture, *scratch.Server){
+		"killed": func(_ *diskFixture, server *scratch.Server) { server.Stop() },
+		"cut": func(b *diskFixture, _ *scratch.Server) {
+			must(b.t, b.qemu.Execute(b.t.Context(), "yank", qmpObject{"instances": []qmpObject{{"type": "block-node", "node-name": "s0"}}}, nil))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newDiskFixture(t)
+			b.startMirror()
+			views := PointInTimeViews{{Monitor: rhelMonitor{b.qemu}, Name: "disk"}}
+			server, err := b.startView(views, "x", b.scratch())
+			must(t, err)
+			b.write()
+
+			lose(b, server)
+			b.overwriteAfterLoss(views)
+		})
 	}
-	names, err := views.ExportOverNBD(t.Context(), 0, socket, "")
-	if err != nil {
-		t.Fatal(err)
+}
+
+func TestErrorOfTheScratchJobIsNoDiskError(t *testing.T) {
+	for job, want := range map[string]bool{BlockDevice{}.scratchJobID(): false, mirrorJobID(0): true} {
+		var tracker runStateTracker
+		tracker.Apply("BLOCK_JOB_ERROR", json.RawMessage(`{"operation":"write","action":"stop","device":"`+job+`"}`))
+		if tracker.Evidence.DiskError != want {
+			t.Errorf("job %s: the guest's disks are distrusted: %v", job, tracker.Evidence.DiskError)
+		}
 	}
-	input := "if=nbd+unix:///" + names.Snapshot + "?socket=" + socket
-	out, err := exec.Command("qemu-img", "dd", "-f", "raw", "-O", "raw", "bs=64k", input, "of="+filepath.Join(b.dir, "seen.raw")).CombinedOutput()
-	if err == nil {
-		t.Errorf("a view that lost data is still readable: %s", out)
+}
+
+// TestViewOfRelease05IsRemoved upgrades the agent in the middle of a snapshot.
+func TestViewOfRelease05IsRemoved(t *testing.T) {
+	b, ctx := newDiskFixture(t), t.Context()
+	d, file := BlockDevice{Monitor: b.qemu, Name: "disk"}, filepath.Join(b.dir, "scratch.raw")
+	b.createImage(file, "raw")
+	for _, node := range []qmpObject{
+		{"driver": "file", "node-name": "s0", "filename": file},
+		{"driver": "raw", "node-name": "o0", "file": "s0"},
+		{"driver": "copy-before-write", "node-name": "c0", "file": "d0", "target": "o0", "on-cbw-error": "break-snapshot"},
+	} {
+		must(t, d.execute(ctx, "blockdev-add", node))
 	}
-	if err := errors.Join(views.RemoveAll(t.Context()), views.DropBitmaps(t.Context(), func(string) bool { return true })); err != nil {
-		t.Fatal(err)
+	must(t, d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{d.rawNode("top0", "c0")}}))
+	must(t, d.execute(ctx, "blockdev-add", qmpObject{"driver": "snapshot-access", "node-name": "v0", "file": "c0", "read-only": true}))
+	must(t, d.ensureNBDServer(ctx, filepath.Join(b.dir, "nbd")))
+	for name, node := range map[string]string{"view0": "v0", "now0": "d0", "old0": "o0"} {
+		must(t, d.execute(ctx, "block-export-add", qmpObject{"type": "nbd", "id": name, "node-name": node, "name": name}))
 	}
-	b.checkDisk("after a view with a full scratch file")
+	b.write()
+
+	must(t, PointInTimeViews{d}.RemoveAll(ctx))
+	if names := slices.Sorted(slices.Values(b.nodeNames())); !slices.Equal(names, []string{"d0", "f0", "top0"}) {
+		t.Errorf("QEMU has the nodes %v", names)
+	}
+	b.checkDisk("after the upgrade")
 }

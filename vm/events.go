@@ -84,6 +84,7 @@ func (t *runStateTracker) Apply(name string, data json.RawMessage) (kind EventKi
 		Guest  bool   `json:"guest"`
 		Reason string `json:"reason"`
 		Action string `json:"action"`
+		Device string `json:"device"`
 	}
 	_ = json.Unmarshal(data, &detail) // many events have no data; all fields are optional
 	switch name {
@@ -119,7 +120,9 @@ func (t *runStateTracker) Apply(name string, data json.RawMessage) (kind EventKi
 			return EventDiskError
 		}
 	case "BLOCK_JOB_ERROR":
-		t.Evidence.DiskError = true
+		if !strings.HasPrefix(detail.Device, scratchJobPrefix) { // that job touches no disk
+			t.Evidence.DiskError = true
+		}
 	case "GUEST_PANICKED":
 		if detail.Action == "run" {
 			return "" // the guest's kdump kernel takes over

@@ -108,6 +108,9 @@ func (l Layout) TPMStateDir() TPMDir { return TPMDir(filepath.Join(l.State, "tpm
 // from a backup, while the guest already runs (instant restore).
 func (l Layout) InstantRestoreNBDSocket() string { return filepath.Join(l.Runtime, "base.sock") }
 
+// ScratchSocket returns the path of the NBD socket to which QEMU copies what the guest overwrites during a capture.
+func (l Layout) ScratchSocket() string { return filepath.Join(l.Runtime, "old.sock") }
+
 // AttachmentSocket returns the path of the NBD socket that serves an attached disk.
 func (l Layout) AttachmentSocket(slot int) string {
 	return filepath.Join(l.Runtime, fmt.Sprintf("att%d.sock", slot))

@@ -21,10 +21,10 @@ import (
 	"vmctl/snapshot"
 	"vmctl/store/sparse"
 	"vmctl/vm"
-	"vmctl/vm/disk"
 	"vmctl/vm/memory"
 	"vmctl/vm/nbd"
 	"vmctl/vm/qga"
+	"vmctl/vm/scratch"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
@@ -71,11 +71,12 @@ func (s *SnapshotCapturer) LastSnapshotPageHashes() *memory.SnapshotPageHashes {
 type SnapshotCapture struct {
 	checkpoint.GuestCapture
 	capturer    *SnapshotCapturer
-	machine     *state.Machine // nil if the guest is stopped
-	dir         string         // socket directory, if the guest is stopped
-	qemuBitmaps []string       // earlier snapshots that have their own dirty bitmap in QEMU
-	committed   bool           // a snapshot of the capture has been stored
-	id          string         // ID of the snapshot that this capture is stored as
+	machine     *state.Machine  // nil if the guest is stopped
+	scratch     *scratch.Server // nil if the guest is stopped or has no disks
+	dir         string          // socket directory, if the guest is stopped
+	qemuBitmaps []string        // earlier snapshots that have their own dirty bitmap in QEMU
+	committed   bool            // a snapshot of the capture has been stored
+	id          string          // ID of the snapshot that this capture is stored as
 }
 
 // viewsDir returns the directory for the old content of blocks that the guest overwrites while a
@@ -110,7 +111,8 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 	if err := os.Mkdir(viewsDir(s.guest), 0o700); err != nil {
 		return capture, fmt.Errorf("create the directory for the point-in-time capture: %w", err)
 	}
-	if err := m.PointInTimeViews().CreateScratchNodes(ctx, disk.QEMUImg{Path: s.host.Runner.Host.QEMUImg}, viewsDir(s.guest)); err != nil {
+	capture.scratch, err = m.PointInTimeViews().Prepare(ctx, s.guest.Layout.ScratchSocket(), viewsDir(s.guest))
+	if err != nil {
 		return capture, err
 	}
 	s.pauseMu.Lock()
@@ -167,7 +169,7 @@ func (s *SnapshotCapturer) CaptureOffline(ctx context.Context, opts CaptureOptio
 // has changed owner. The disks may then no longer have the captured content.
 func (i *SnapshotCapture) CheckValid() error {
 	if i.machine != nil {
-		return nil // a live capture is read through QEMU, which fails the reads if the capture is lost
+		return nil // a live capture fails the reads once it is lost
 	}
 	return checkStillStopped(i.capturer.guest.State())
 }
@@ -196,20 +198,26 @@ func (i *SnapshotCapture) WaitUntilInvalid(ctx context.Context) error {
 func (i *SnapshotCapture) OpenDisk(ctx context.Context, diskIndex int) (view snapshot.PointInTimeDiskReader, err error) {
 	if i.machine == nil {
 		opened, err := i.capturer.images.openOfflineDisk(ctx, i.capturer.guest.Spec().Disks[diskIndex], filepath.Join(i.dir, strconv.Itoa(diskIndex)), true)
-		return snapshot.PointInTimeDiskReader{View: opened.Client}, err
+		return snapshot.PointInTimeDiskReader{Disk: opened.Client}, err
 	}
-	socket := run.NBDExportSocket(i.capturer.guest.Layout)
-	names, err := i.machine.PointInTimeViews().ExportOverNBD(ctx, diskIndex, socket, "")
+	if err := i.scratch.Err(); err != nil { // a reader reconnects after a failed read, and learns the cause here
+		return view, err
+	}
+
+	layout, views := i.capturer.guest.Layout, i.machine.PointInTimeViews()
+	socket := run.NBDExportSocket(layout)
+	names, err := views.ExportOverNBD(ctx, diskIndex, socket, "")
 	if err != nil {
 		return view, err
 	}
-	for _, export := range []struct {
-		name string
-		into **nbd.Client
-	}{{names.Snapshot, &view.View}, {names.Live, &view.RunningDisk}, {names.OverwrittenData, &view.OverwrittenBlocks}} {
-		if *export.into, err = nbd.Dial(ctx, socket, export.name); err != nil {
-			return snapshot.PointInTimeDiskReader{}, errors.Join(err, view.Close())
-		}
+
+	view.Disk, err = nbd.Dial(ctx, socket, names.Live)
+	if err != nil {
+		return view, err
+	}
+	view.OverwrittenBlocks, err = nbd.Dial(ctx, layout.ScratchSocket(), scratch.SavedExport(views[diskIndex].Name))
+	if err != nil {
+		return snapshot.PointInTimeDiskReader{}, errors.Join(err, view.Close())
 	}
 	return view, nil
 }
@@ -276,6 +284,9 @@ func (i *SnapshotCapture) Close(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseFileTimeout)
 	defer cancel()
 	err := i.machine.PointInTimeViews().RemoveAll(ctx)
+	if i.scratch != nil {
+		i.scratch.Stop()
+	}
 	if !i.committed {
 		err = errors.Join(err, i.machine.PointInTimeViews().DropBitmaps(ctx, func(id string) bool { return id == i.id }))
 	}
