@@ -15,6 +15,7 @@ import (
 	"vmctl/store/needtest"
 	"vmctl/vm/disk"
 	"vmctl/vm/nbd"
+	"vmctl/vm/qmp/qmptest"
 	"vmctl/vm/scratch"
 )
 
@@ -96,7 +97,7 @@ func (b *diskFixture) nodeNames() (names []string) {
 // leave no nodes behind. QEMU has RHEL's whitelist.
 func TestView(t *testing.T) {
 	b := newDiskFixture(t)
-	views, socket := PointInTimeViews{{Monitor: rhelMonitor{b.qemu}, Name: "disk"}}, filepath.Join(b.dir, "nbd")
+	views, socket := PointInTimeViews{{Monitor: qmptest.RHELMonitor{Executor: b.qemu}, Name: "disk"}}, filepath.Join(b.dir, "nbd")
 	for n, mirrored := range []bool{false, true, true} {
 		if mirrored && n == 1 {
 			b.startMirror()
@@ -244,7 +245,7 @@ func TestViewScratchFull(t *testing.T) {
 		b.write()
 	}
 
-	views := PointInTimeViews{{Monitor: rhelMonitor{b.qemu}, Name: "disk"}}
+	views := PointInTimeViews{{Monitor: qmptest.RHELMonitor{Executor: b.qemu}, Name: "disk"}}
 	server, err := b.startView(views, "x", small)
 	must(t, err)
 	b.overwriteAfterLoss(views)
@@ -264,7 +265,7 @@ func TestViewLosesItsServer(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			b := newDiskFixture(t)
 			b.startMirror()
-			views := PointInTimeViews{{Monitor: rhelMonitor{b.qemu}, Name: "disk"}}
+			views := PointInTimeViews{{Monitor: qmptest.RHELMonitor{Executor: b.qemu}, Name: "disk"}}
 			server, err := b.startView(views, "x", b.scratch())
 			must(t, err)
 			b.write()
