@@ -9,16 +9,20 @@ import (
 	"vmctl/store/releasetest"
 )
 
-func TestStoredPeersOfTheRelease(t *testing.T) {
-	db := releasetest.Open(t, "a/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
+func TestStoredPeersOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredPeers) }
+
+func checkStoredPeers(t *testing.T, release releasetest.Release) {
+	db := release.Open(t, "a/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
 	releasetest.WholeTable(t, db, "peers", peerTable)
 	releasetest.WholeTable(t, db, "tokens", tokenTable)
 }
 
-func TestStoredPinsOfTheRelease(t *testing.T) {
+func TestStoredPinsOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredPins) }
+
+func checkStoredPins(t *testing.T, release releasetest.Release) {
 	identities := map[string]*transport.TLSIdentity{}
 	for _, host := range []string{"a", "b"} {
-		db := releasetest.Open(t, host+"/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
+		db := release.Open(t, host+"/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
 		releasetest.WholeTable(t, db, "cluster", MembershipTable)
 		releasetest.WholeTable(t, db, "node", nodeTable)
 

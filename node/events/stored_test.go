@@ -10,8 +10,10 @@ import (
 	"vmctl/store/releasetest"
 )
 
-func TestStoredEventsOfTheRelease(t *testing.T) {
-	db := releasetest.Open(t, "a/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
+func TestStoredEventsOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredEvents) }
+
+func checkStoredEvents(t *testing.T, release releasetest.Release) {
+	db := release.Open(t, "a/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
 	stored, err := NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {}).EventsAfter(0)
 	if err != nil {
 		t.Fatal(err)
@@ -26,7 +28,20 @@ func TestStoredEventsOfTheRelease(t *testing.T) {
 			created = append(created, event.VM)
 		}
 	}
-	if !slices.Equal(created, []string{"till", "books", "web"}) {
+	want := map[releasetest.Release][]string{
+		releasetest.V040: {"till", "books", "web"},
+		releasetest.V050: {"till", "books", "web", "bank", "scrap", "scrap"}, // the last one by a restore
+	}
+	if !slices.Equal(created, want[release]) {
 		t.Errorf("the log has the creation of %q", created)
+	}
+}
+
+func TestStoredAlarmOfTheRelease(t *testing.T) {
+	db := releasetest.V050.Open(t, "a/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
+	stored := releasetest.WholeTable(t, db, "alarms", alarmTable)
+	alarm := stored[alarmRecord{Kind: "repository-damaged"}.key()]
+	if alarm.Text == "" || alarm.Since.IsZero() {
+		t.Errorf("the alarms are %+v", stored)
 	}
 }

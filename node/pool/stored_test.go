@@ -8,7 +8,9 @@ import (
 	"vmctl/store/releasetest"
 )
 
-func TestStoredPoolsOfTheRelease(t *testing.T) {
-	db := releasetest.Open(t, "a/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
+func TestStoredPoolsOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredPools) }
+
+func checkStoredPools(t *testing.T, release releasetest.Release) {
+	db := release.Open(t, "a/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
 	releasetest.WholeSettings(t, db, "pool", records.NewLocalSettings[definition](db, "pool").All)
 }

@@ -7,7 +7,9 @@ import (
 	"vmctl/store/releasetest"
 )
 
-func TestStoredVotesOfTheRelease(t *testing.T) {
-	db := releasetest.Open(t, "witness/witness.db", store.Options{})
+func TestStoredVotesOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredVotes) }
+
+func checkStoredVotes(t *testing.T, release releasetest.Release) {
+	db := release.Open(t, "witness/witness.db", store.Options{})
 	releasetest.WholeTable(t, db, "leases", leaseRows)
 }

@@ -14,8 +14,10 @@ import (
 )
 
 // TestStoredLoginsOfTheRelease uses node b, which has got all of them from node a.
-func TestStoredLoginsOfTheRelease(t *testing.T) {
-	db := releasetest.Open(t, "b/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
+func TestStoredLoginsOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredLogins) }
+
+func checkStoredLogins(t *testing.T, release releasetest.Release) {
+	db := release.Open(t, "b/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
 	n := &testNode{db: db, name: "b", from: netip.MustParseAddr("192.0.2.1")}
 	n.Authenticator = NewAuthenticator(db, records.LocalWriter{DB: db}, Surroundings{}, func(_, _ string) {}) // with the real number of iterations
 	n.Cluster = n
@@ -28,16 +30,16 @@ func TestStoredLoginsOfTheRelease(t *testing.T) {
 		t.Errorf("single sign-on has the settings %+v", settings)
 	}
 
-	recorded, err := time.Parse(time.RFC3339, releasetest.Shown(t, "time"))
+	recorded, err := time.Parse(time.RFC3339, release.Shown(t, "time"))
 	must(t, err)
 	bubbletest.Test(t, func(t *testing.T) {
 		time.Sleep(time.Until(recorded) + time.Hour)
-		who, ok := n.Authenticate(releasetest.Shown(t, "token"))
+		who, ok := n.Authenticate(release.Shown(t, "token"))
 		if !ok || who.Role != api.Operate {
 			t.Errorf("the token stands for %+v", who)
 		}
 
-		recovery := strings.Fields(releasetest.Shown(t, "recovery-codes"))
+		recovery := strings.Fields(release.Shown(t, "recovery-codes"))
 		n.logIn(t, testPassword, "", ErrCodeRequired)
 		n.logIn(t, testPassword, codeIn(0), nil)
 		n.logIn(t, testPassword, recovery[0], ErrBadCode) // spent under the release

@@ -8,8 +8,10 @@ import (
 	"vmctl/store/releasetest"
 )
 
-func TestStoredPinsOfTheRelease(t *testing.T) {
-	db := releasetest.Open(t, "witness/"+databaseName, store.Options{})
+func TestStoredPinsOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredPins) }
+
+func checkStoredPins(t *testing.T, release releasetest.Release) {
+	db := release.Open(t, "witness/"+databaseName, store.Options{})
 	self := releasetest.WholeTable(t, db, "witness", selfTable)[selfKey]
 	_, err := transport.ParseWitnessKeyPair(self.Cert, self.Key)
 	if err != nil {

@@ -4,7 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"compress/gzip"
-	_ "embed"
+	"embed"
 	"errors"
 	"io"
 	"os"
@@ -15,13 +15,32 @@ import (
 	"vmctl/store"
 )
 
-//go:embed testdata/0.4.0.tar.gz
-var archive []byte
+//go:embed testdata/*.tar.gz
+var archives embed.FS
+
+// Release is the number of a release whose data is recorded.
+type Release string
+
+// The recorded releases.
+const (
+	V040 Release = "0.4.0"
+	V050 Release = "0.5.0"
+)
+
+// ForEach runs a subtest for each recorded release.
+func ForEach(t *testing.T, test func(t *testing.T, release Release)) {
+	t.Helper()
+	for _, release := range []Release{V040, V050} {
+		t.Run(string(release), func(t *testing.T) { test(t, release) })
+	}
+}
 
 // Path returns a new copy of a file or directory of the release, such as hq/dr.
-func Path(t testing.TB, name string) string {
+func (r Release) Path(t testing.TB, name string) string {
 	t.Helper()
 	dir := t.TempDir()
+	archive, err := archives.ReadFile("testdata/" + string(r) + ".tar.gz")
+	must(t, err)
 	unzipped, err := gzip.NewReader(bytes.NewReader(archive))
 	must(t, err)
 
@@ -50,18 +69,18 @@ func Path(t testing.TB, name string) string {
 }
 
 // Open opens a new copy of a database of the release, such as a/vmctl.db, until the test ends.
-func Open(t testing.TB, name string, options store.Options) *store.DB {
+func (r Release) Open(t testing.TB, name string, options store.Options) *store.DB {
 	t.Helper()
-	db, err := store.Open(Path(t, name), options)
+	db, err := store.Open(r.Path(t, name), options)
 	must(t, err)
 	t.Cleanup(func() { must(t, db.Close()) })
 	return db
 }
 
 // Shown returns what the release has printed but not stored, such as a token.
-func Shown(t testing.TB, name string) string {
+func (r Release) Shown(t testing.TB, name string) string {
 	t.Helper()
-	text, err := os.ReadFile(Path(t, "shown/"+name))
+	text, err := os.ReadFile(r.Path(t, "shown/"+name))
 	must(t, err)
 	return strings.TrimSpace(string(text))
 }

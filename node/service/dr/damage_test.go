@@ -29,7 +29,7 @@ func TestPruneSparesAGuestWhoseRecordIsLost(t *testing.T) {
 
 // TestDamageSweepWithoutADatabase includes the files that a receiver keeps beside the points.
 func TestDamageSweepWithoutADatabase(t *testing.T) {
-	ofRelease, sample := releasetest.Path(t, "hq/dr"), t.TempDir()
+	ofRelease, sample := releasetest.V040.Path(t, "hq/dr"), t.TempDir()
 	withShop(t, func(t *testing.T, _ shop) {
 		hq := withEmptyDatabase(t, "", map[string]string{"dr": ofRelease})
 		hq.acceptLeeds(api.DRAcceptOptions{})

@@ -12,7 +12,7 @@ import (
 )
 
 func TestMissingRecordsSuspendThePrune(t *testing.T) {
-	ofRelease := releasetest.Path(t, "hq/dr")
+	ofRelease := releasetest.V040.Path(t, "hq/dr")
 	withShop(t, func(t *testing.T, _ shop) {
 		hq := withEmptyDatabase(t, "", map[string]string{"dr": ofRelease})
 		hq.acceptLeeds(api.DRAcceptOptions{})

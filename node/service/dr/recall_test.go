@@ -137,7 +137,7 @@ func TestTakeoverSparesUnregisteredDisks(t *testing.T) {
 }
 
 func TestRepositoryIsEnough(t *testing.T) {
-	ofRelease := releasetest.Path(t, "hq/dr")
+	ofRelease := releasetest.V040.Path(t, "hq/dr")
 	withShop(t, func(t *testing.T, _ shop) {
 		hq := withEmptyDatabase(t, "", map[string]string{"dr": ofRelease})
 		hq.acceptLeeds(api.DRAcceptOptions{KeepDays: 400, Networks: map[string]string{"br0": "br17"}})
@@ -162,7 +162,7 @@ func TestRepositoryIsEnough(t *testing.T) {
 }
 
 func TestDamagedSidecarsLeaveThePoints(t *testing.T) {
-	ofRelease := releasetest.Path(t, "hq/dr")
+	ofRelease := releasetest.V040.Path(t, "hq/dr")
 	withShop(t, func(t *testing.T, _ shop) {
 		hq := withEmptyDatabase(t, "", map[string]string{"dr": ofRelease})
 		hq.acceptLeeds(api.DRAcceptOptions{})

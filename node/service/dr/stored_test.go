@@ -2,6 +2,7 @@ package dr
 
 import (
 	"bytes"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -16,9 +17,9 @@ import (
 )
 
 // openRelease returns a Service on the database of a host of the release. Its site must hold only the guest held.
-func openRelease(t *testing.T, host, held string) (*Service, *store.DB) {
+func openRelease(t *testing.T, release releasetest.Release, host, held string) (*Service, *store.DB) {
 	t.Helper()
-	db := releasetest.Open(t, host+"/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
+	db := release.Open(t, host+"/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
 	s := New(t.Context(), service.Base{Node: host, Guests: guest.NewManager(guest.NodeDeps{})}, db, Deps{})
 	releasetest.WholeSettings(t, db, "dr-claim", s.claims.All)
 	releasetest.WholeSettings(t, db, "dr-progress", s.progress.All)
@@ -36,26 +37,32 @@ func openRelease(t *testing.T, host, held string) (*Service, *store.DB) {
 	return s, db
 }
 
-func TestStoredDialingSiteOfTheRelease(t *testing.T) {
+func TestStoredDialingSiteOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredDialingSite) }
+
+func checkStoredDialingSite(t *testing.T, release releasetest.Release) {
 	for _, host := range []string{"a", "b"} {
-		s, db := openRelease(t, host, "till")
+		s, db := openRelease(t, release, host, "till")
 		releasetest.WholeSettings(t, db, "dr-guest", s.enabled.All)
 		hq := releasetest.WholeSettings(t, db, "dr-site", s.sites.All)["hq"]
-		if hq.Token != releasetest.Shown(t, "dr-token") || len(hq.Hosts) != 1 || hq.Hosts[0].Pin == "" {
+		if hq.Token != release.Shown(t, "dr-token") || len(hq.Hosts) != 1 || hq.Hosts[0].Pin == "" {
 			t.Errorf("node %s has the site %+v", host, hq)
 		}
 	}
 }
 
 func TestStoredAcceptingSiteOfTheRelease(t *testing.T) {
-	s, db := openRelease(t, "hq", "books")
+	releasetest.ForEach(t, checkStoredAcceptingSite)
+}
+
+func checkStoredAcceptingSite(t *testing.T, release releasetest.Release) {
+	s, db := openRelease(t, release, "hq", "books")
 	releasetest.WholeSettings(t, db, "dr-source", s.sources.All)
-	source := s.SourceOfToken(releasetest.Shown(t, "dr-token"))
+	source := s.SourceOfToken(release.Shown(t, "dr-token"))
 	if source != "leeds" {
 		t.Errorf("the token belongs to the site %q", source)
 	}
 
-	backend := &repository.DirectoryBackend{Path: releasetest.Path(t, "hq/dr/leeds")}
+	backend := &repository.DirectoryBackend{Path: release.Path(t, "hq/dr/leeds")}
 	opened, err := repository.Open(t.Context(), backend, repository.Options{})
 	if err != nil {
 		t.Fatal(err)
@@ -66,6 +73,26 @@ func TestStoredAcceptingSiteOfTheRelease(t *testing.T) {
 	}
 	for _, st := range all {
 		expectRecordedDisk(t, offsite.Inbox{Store: snapshot.NewStore(opened), Guest: st.id})
+	}
+}
+
+func TestStoredSidecarsOfTheRelease(t *testing.T) {
+	s, _ := openRelease(t, releasetest.V050, "hq", "books")
+	dir := releasetest.V050.Path(t, "hq/dr/leeds")
+	source, err := readSidecar[records.DRSource](filepath.Join(dir, sourceFileName))
+	if err != nil || source.Node != "hq" || source.KeepDays != 7 {
+		t.Errorf("the source is %+v: %v", source, err)
+	}
+
+	all, err := s.standings()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, st := range all {
+		file, err := readSidecar[claimFile](filepath.Join(dir, claimFilePrefix+st.id))
+		if err != nil || file.Name != st.name() || file.Claim.Compare(st.claim) != 0 {
+			t.Errorf("%s has the claim %+v, and the file %+v: %v", st.name(), st.claim, file, err)
+		}
 	}
 }
 

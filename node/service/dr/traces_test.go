@@ -23,7 +23,7 @@ func (s shop) expectDoubtAfterRecall() {
 }
 
 func TestReceivedPointsAreATrace(t *testing.T) {
-	dirs := map[string]string{"dr": releasetest.Path(t, "hq/dr")}
+	dirs := map[string]string{"dr": releasetest.V040.Path(t, "hq/dr")}
 	hq := withEmptyDatabase(t, "", dirs)
 	hq.acceptLeeds(api.DRAcceptOptions{})
 	till, err := hq.dr.find("till", "")

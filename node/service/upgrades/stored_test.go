@@ -12,14 +12,20 @@ import (
 	"vmctl/store/releasetest"
 )
 
-func TestStoredPlanOfTheRelease(t *testing.T) {
+func TestStoredPlanOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredPlan) }
+
+func checkStoredPlan(t *testing.T, release releasetest.Release) {
+	stages := map[releasetest.Release][]string{
+		releasetest.V040: {"0.5.*", "0.6.0"},
+		releasetest.V050: {"0.6.*", "0.7.0"},
+	}
 	for _, host := range []string{"a", "b"} {
-		db := releasetest.Open(t, host+"/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
+		db := release.Open(t, host+"/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
 		s := New(service.Base{Node: host}, db, nil, nil, nil, "", "")
 		progress := releasetest.WholeSettings(t, db, "upgrade-progress", s.progress.All)[host]
 
 		for _, plan := range releasetest.WholeSettings(t, db, "upgrade-plan", s.plans.All) {
-			if !slices.Equal(plan.Stages, []string{"0.5.*", "0.6.0"}) || plan.Soak != 7*time.Minute {
+			if !slices.Equal(plan.Stages, stages[release]) || plan.Soak != 7*time.Minute {
 				t.Errorf("node %s has the plan %+v", host, plan)
 			}
 			if progress.Plan != plan.ID || progress.Step != upgrade.Downloading {

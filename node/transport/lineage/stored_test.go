@@ -8,8 +8,10 @@ import (
 	"vmctl/store/releasetest"
 )
 
-func TestStoredLineageOfTheRelease(t *testing.T) {
-	db := releasetest.Open(t, "a/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
+func TestStoredLineageOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredLineage) }
+
+func checkStoredLineage(t *testing.T, release releasetest.Release) {
+	db := release.Open(t, "a/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
 	releasetest.WholeTable(t, db, "lineage", ownTable)
 	releasetest.WholeTable(t, db, "sightings", sightingTable)
 }

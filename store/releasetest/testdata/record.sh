@@ -2,7 +2,8 @@
 # Usage: record.sh VMCTL ARCHIVE
 #
 # Lets a released vmctl run the pair a and b with a witness, and the second site hq. Then it stops them all in the middle of
-# a migration and an upgrade plan, and packs what they have stored. It needs root, QEMU, curl, jq, openssl and python3.
+# a migration, a restore and an upgrade plan, and packs what they have stored. It is written for the latest release, which
+# must have been built with its number. It needs root, QEMU, curl, jq, openssl and python3.
 # The keys and passwords in the archive are made here, and protect nothing.
 set -euo pipefail
 if [ $$ != 1 ]; then # in these namespaces there is only a loopback, and every process ends with the script
@@ -41,7 +42,7 @@ END
 }
 
 # An upgrade plan needs systemd and a package. With these programs, its download never ends.
-mkdir bin run shown nas pool
+mkdir bin run shown nas usb pool
 printf '#!/bin/sh\necho SubState=running\n' >bin/systemctl
 printf '#!/bin/sh\necho installed\n' >bin/dpkg-query
 printf '#!/bin/sh\n' >bin/systemd-run
@@ -94,18 +95,44 @@ on a backup target add nas dir:/srv/nas
 on a backup run till --no-memory
 on a backup run till --schedule daily --keep-daily 7
 
-# Unfinished operations.
 on a vm create web --memory 32M --disk image=disk.raw --protection none --start
+
+# The guest bank is durable and locked. The attempt to remove it is a job that has failed.
+on a vm create bank --memory 32M --disk image=disk.raw --protection resume --durable --locked --generation-id --stop-timeout 90s --start
+await shows a 'vm ls' 'bank.*synced'
+on a vm rm bank --force && exit 1
+
+# The only copy of the removed guest scrap has a damaged block in the target usb, and a check has found it.
+head -c 48M /dev/urandom >scrap.raw
+on a vm create scrap --memory 32M --disk image=scrap.raw --protection none
+on a backup target add usb dir:/srv/usb
+on a backup run scrap --to usb
+on a vm rm scrap --force
+find a b -path '*/packs/*' -size +8M -delete # the hosts' spare copies
+mapfile -t packs < <(find usb/packs -type f -size +8M -printf '%T@ %p\n' | sort -n | cut -d' ' -f2)
+dd if=/dev/zero of="${packs[0]}" bs=4K seek=1000 count=1 conv=notrunc status=none
+on a backup check usb --read-data && exit 1
+mkdir -p damaged/usb
+cp -a usb/work damaged/usb
+
+# Unfinished operations. The restore of scrap has given its damaged block up, and waits for a pack that never opens.
+rm "${packs[-1]}"
+mkfifo "${packs[-1]}"
+on a backup restore scrap --instant
+on a backup finish scrap --accept-loss --force &>finish.log &
 head -c 16M /dev/urandom | dd of="/dev/shm/a/$(on a vm show web --output json | jq -r .uuid).ram" bs=1M seek=8 conv=notrunc,nocreat status=none
-on a upgrade start --to 0.6.0 --window 'Sun 02:00' --soak 7m
+on a upgrade start --to 0.7.0 --window 'Sun 02:00' --soak 7m
 await shows b 'job ls' upgrade
 on a migrate web --max-bandwidth 1M &>migrate.log &
 await shows a 'job ls' migrate
-sleep 5
+sleep 10 # finished jobs are stored every five seconds
 on a job ls
+on a job ls --finished
+on a alarm ls
+cat finish.log
 on a upgrade status
 on hq dr status
 
 kill -STOP $(jobs -p)
 date -u +%FT%TZ >shown/time
-tar --create --sort=name --exclude=reserve {a,b,hq}/vmctl.db witness/*.db hq/dr shown | gzip -9n >"$archive"
+tar --create --sort=name --exclude=reserve {a,b,hq}/vmctl.db witness/*.db hq/dr damaged shown | gzip -9n >"$archive"
