@@ -8,10 +8,10 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 	"unsafe"
 
-	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
 
@@ -19,9 +19,8 @@ import (
 // read first, because querying an absent table would load its kernel module.
 const legacyTablesPath = "/proc/thread-self/net/ip_tables_names"
 
-// legacyForwardFilter returns the iptables-legacy filter table if its FORWARD policy is drop, and
-// nil otherwise.
-func legacyForwardFilter() (forwardFilter, error) {
+// legacyForwardFilters returns the FORWARD chain of iptables-legacy's filter table, if that is loaded.
+func legacyForwardFilters() ([]forwardFilter, error) {
 	names, err := os.ReadFile(legacyTablesPath)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && !slices.Contains(strings.Fields(string(names)), "filter") {
 		return nil, nil
@@ -34,16 +33,16 @@ func legacyForwardFilter() (forwardFilter, error) {
 		return nil, fmt.Errorf("read the iptables-legacy rules: %w", err)
 	}
 	policy, err := t.rule(t.last)
-	if err != nil || policy.verdict != -verdictDrop-1 {
+	if err != nil {
 		return nil, err
 	}
-	return t, nil
+	return []forwardFilter{{ruleSet: t, chain: fmt.Sprint(t.first), dropsByPolicy: policy.action() == actionDrop}}, nil
 }
 
 // legacyTable holds an iptables-legacy table as the kernel returns it: the rules of all chains back
 // to back. A chain is identified by its byte offset.
 type legacyTable struct {
-	rules       []byte
+	entries     []byte
 	first, last uint32 // offsets of the FORWARD chain's first and last rule; the last rule is the chain's policy
 }
 
@@ -128,10 +127,10 @@ type legacyRule struct {
 }
 
 func (t *legacyTable) rule(at uint32) (r legacyRule, err error) {
-	if int(at) >= len(t.rules) {
+	if int(at) >= len(t.entries) {
 		return r, fmt.Errorf("no rule at %d", at)
 	}
-	data := t.rules[at:]
+	data := t.entries[at:]
 	if err := decodeNative(data, &r.ruleHead); err != nil {
 		return r, err
 	}
@@ -150,54 +149,103 @@ func (t *legacyTable) rule(at uint32) (r legacyRule, err error) {
 	return r, err
 }
 
-func (t *legacyTable) mayAllow(bridge *netlink.LinkAttrs) (bool, error) {
-	return t.mayAccept(t.first, bridge.Name, map[uint32]bool{})
-}
+func (t *legacyTable) rules(chain, bridge string) ([]filterRule, error) {
+	offset, err := strconv.ParseUint(chain, 10, 32)
+	if err != nil {
+		return nil, err
+	}
 
-// mayAccept reports whether a rule in the chain at the given offset, or in a chain it jumps to,
-// might accept a new connection across the bridge.
-func (t *legacyTable) mayAccept(at uint32, bridge string, seen map[uint32]bool) (bool, error) {
-	for !seen[at] && at != t.last {
-		seen[at] = true
+	var rules []filterRule
+	for at := uint32(offset); at != t.last; {
 		r, err := t.rule(at)
 		if err != nil {
-			return false, err
+			return nil, err
 		}
-		applies := r.mayMatch(bridge)
-		switch {
-		case r.target == "ERROR": // iptables marks the start of the next chain with an ERROR rule
-			return false, nil
-		case applies && (r.target == "NFQUEUE" || r.target == "" && (r.verdict == -verdictAccept-1 || r.verdict == -verdictQueue-1)):
-			return true, nil
-		case applies && r.target == "" && r.verdict >= 0:
-			if accepts, err := t.mayAccept(uint32(r.verdict), bridge, seen); accepts || err != nil {
-				return accepts, err
-			}
+		if r.target == "ERROR" { // iptables marks the start of the next chain with an ERROR rule
+			break
 		}
+
+		rules = append(rules, filterRule{match: r.match(bridge), action: r.action(), chain: fmt.Sprint(r.verdict)})
 		at = r.next
 	}
-	return false, nil
+	return rules, nil
 }
 
-// mayMatch reports whether the rule might match a new non-ICMP connection across the bridge.
-func (r legacyRule) mayMatch(bridge string) bool {
+func (t *legacyTable) unblockCommand(bridge, _ string, _ []string) string {
+	return iptablesUnblockCommand("iptables-legacy", bridge)
+}
+
+func iptablesUnblockCommand(program, bridge string) string {
+	return fmt.Sprintf("%s -I FORWARD -i %s -o %[2]s -j ACCEPT", program, bridge)
+}
+
+func (r legacyRule) action() ruleAction {
+	const isGoto = 0x02
+	switch {
+	case r.target != "":
+		return actionOfTarget(r.target)
+	case r.verdict == int32(r.next): // a rule without a target
+		return actionContinue
+	case r.verdict >= 0 && r.Flags&isGoto != 0:
+		return actionGoto
+	case r.verdict >= 0:
+		return actionJump
+	case r.verdict == -verdictDrop-1:
+		return actionDrop
+	case r.verdict == -verdictAccept-1, r.verdict == -verdictQueue-1:
+		return actionAccept
+	}
+	return actionReturn
+}
+
+func (r legacyRule) match(bridge string) match {
 	const notIn, notOut, notProtocol = 0x01, 0x02, 0x40
-	if matchesMasked(bridge, r.In, r.InMask) == (r.Inverted&notIn != 0) || matchesMasked(bridge, r.Out, r.OutMask) == (r.Inverted&notOut != 0) ||
-		r.Protocol == unix.IPPROTO_ICMP && r.Inverted&notProtocol == 0 {
+	const onlyFragments = 0x01
+	in := matchIf(matchesMasked(bridge, r.In, r.InMask)).invertedIf(r.Inverted&notIn != 0)
+	out := matchIf(matchesMasked(bridge, r.Out, r.OutMask)).invertedIf(r.Inverted&notOut != 0)
+	matched := min(in, out)
+
+	if r.Protocol == unix.IPPROTO_ICMP && r.Inverted&notProtocol == 0 {
+		return matchesNone
+	}
+	if r.Protocol != 0 || r.Addresses != [16]byte{} || r.Flags&onlyFragments != 0 {
+		matched = min(matched, matchesSome)
+	}
+
+	for list := r.matches; len(list) > 0; {
+		var extension xtHeader
+		head := binary.Size(extension)
+		err := decodeNative(list, &extension)
+		if err != nil || int(extension.Size) < head || int(extension.Size) > len(list) {
+			return min(matched, matchesSome)
+		}
+
+		matched = min(matched, matchOfExtension(cString(extension.Name[:]), uint32(extension.Revision), list[head:extension.Size]))
+		list = list[extension.Size:]
+	}
+	return matched
+}
+
+// matchOfExtension returns the match of an extension of iptables, which iptables-nft uses too.
+func matchOfExtension(name string, revision uint32, info []byte) match {
+	switch {
+	case name == "comment":
+		return matchesAll
+	case name == "conntrack" && conntrackOnlyExisting(revision, info):
+		return matchesNone
+	}
+	return matchesSome
+}
+
+// conntrackOnlyExisting reports whether an iptables conntrack match selects only existing
+// connections. info is the match's raw struct xt_conntrack_mtinfo3.
+func conntrackOnlyExisting(revision uint32, info []byte) bool {
+	const flags, inverted, states, byState = 146, 148, 150, 1
+	if revision < 2 || len(info) < states+2 {
 		return false
 	}
-	for list := r.matches; len(list) > 0; {
-		var match xtHeader
-		head := binary.Size(match)
-		if decodeNative(list, &match) != nil || int(match.Size) < head || int(match.Size) > len(list) {
-			return true
-		}
-		if cString(match.Name[:]) == "conntrack" && conntrackOnlyExisting(uint32(match.Revision), list[head:match.Size]) {
-			return false
-		}
-		list = list[match.Size:]
-	}
-	return true
+	at := func(offset int) uint16 { return binary.NativeEndian.Uint16(info[offset:]) }
+	return at(flags)&byState != 0 && at(inverted)&byState == 0 && at(states)&firstPacketStates == 0
 }
 
 // matchesMasked reports whether an interface name matches a rule's name under its mask.
