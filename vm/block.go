@@ -20,6 +20,8 @@ type BlockDevice struct {
 	Name       string // the disk's name, also used for its NBD export
 	// Preallocated means that the disk's space is reserved and discards are ignored.
 	Preallocated bool
+	// DetectsZeroes means that written zeros become holes.
+	DetectsZeroes bool
 	// ThrottleID is the device ID for block_set_io_throttle, or "" if the disk cannot be throttled.
 	ThrottleID string
 	Limits     specs.Limits // shared by all of the guest's disks
@@ -31,7 +33,7 @@ func (m *Machine) blockDevice(i int) BlockDevice {
 	d := m.Spec().Disks[i]
 	return BlockDevice{
 		Monitor: m.monitor, SlotNumber: m.Spec().DiskSlotNumber(i), Name: d.Name, Preallocated: d.Preallocate,
-		ThrottleID: DiskThrottleID(m.Spec(), i), Limits: m.Spec().Limits, images: &m.images,
+		DetectsZeroes: detectsZeroes(d), ThrottleID: DiskThrottleID(m.Spec(), i), Limits: m.Spec().Limits, images: &m.images,
 	}
 }
 

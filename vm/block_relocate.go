@@ -35,6 +35,7 @@ func (m *Machine) FinishRelocationCopy(ctx context.Context, diskIndex int) error
 // path is empty if the image in use is unknown.
 func (m *Machine) CommitOrAbortRelocation(ctx context.Context, diskIndex int, wantedPath string) (current DiskFile, err error) {
 	current.Path, current.Format, err = m.blockDevice(diskIndex).CommitOrAbortRelocation(ctx, wantedPath)
+	m.ensureWriteThrough(ctx) // not earlier, because QEMU opens the new image again as it switches
 	return current, err
 }
 
@@ -240,9 +241,9 @@ func (d BlockDevice) runJob(ctx context.Context, pollInterval time.Duration, com
 func (d BlockDevice) fileNodes(n BlockNodeNames, path, format string, copying bool) []qmpObject {
 	file := disk.ProtocolNode(path)
 	file["node-name"], file["aio"] = n.File, "threads"
-	base := qmpObject{"driver": format, "node-name": n.Format, "file": n.File, "detect-zeroes": "unmap"}
-	if d.Preallocated {
-		delete(base, "detect-zeroes")
+	base := qmpObject{"driver": format, "node-name": n.Format, "file": n.File}
+	if d.DetectsZeroes || (copying && !d.Preallocated) {
+		base["detect-zeroes"] = "unmap"
 	}
 	for _, o := range []qmpObject{file, base} {
 		d.withCommonOptions(o)

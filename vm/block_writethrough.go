@@ -19,28 +19,45 @@ import (
 // writeThroughFDName is the name under which QEMU holds the new descriptor until it has replaced the old one.
 const writeThroughFDName = "vmctl-write-through"
 
-// ensureWriteThrough makes the images of the disks that drop FUA write-through, including the target of a relocation.
+// detectsZeroes reports whether QEMU may turn written zeros into holes. O_DSYNC does not make a hole durable.
+func detectsZeroes(d specs.Disk) bool { return !d.Preallocate && !d.DropsFUA() }
+
+// ensureWriteThrough makes the images of the disks that drop FUA write-through.
 // It neither pauses the guest nor drains a disk. A host that forbids ptrace still runs the guest.
 func (m *Machine) ensureWriteThrough(ctx context.Context) {
-	s := m.Spec()
-	if m.platform.ReplaceFD == nil || !slices.ContainsFunc(s.Disks, specs.Disk.DropsFUA) {
+	if m.platform.ReplaceFD == nil || !slices.ContainsFunc(m.Spec().Disks, specs.Disk.DropsFUA) {
 		return
 	}
 
-	graph, err := queryBlockNodes(ctx, m.monitor)
-	for i, d := range s.Disks {
-		slot := s.DiskSlotNumber(i)
-		for _, nodes := range []BlockNodeNames{InitialBlockNodes(slot), alternateNodes(slot)} {
-			file := graph[nodes.File]
-			isLocalImage := file.Driver == "file" || file.Driver == "host_device" // RBD has no cache here
-			if d.DropsFUA() && isLocalImage {
-				err = errors.Join(err, m.reopenWriteThrough(ctx, file.path()))
-			}
-		}
+	// A file on a dead NFS server blocks every system call, and must not keep the agent from adopting the guest.
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	result := make(chan error, 1)
+	go func() { result <- m.reopenImages(ctx) }()
+
+	var err error
+	select {
+	case err = <-result:
+	case <-ctx.Done():
+		err = ctx.Err()
 	}
 	if err != nil {
 		m.log.Error("a power cut of this host can lose FUA writes to the guest's SATA disks; allow the agent ptrace, or use virtio disks", "error", err)
 	}
+}
+
+func (m *Machine) reopenImages(ctx context.Context) error {
+	s := m.Spec()
+	graph, err := queryBlockNodes(ctx, m.monitor)
+	for i, d := range s.Disks {
+		nodes, _ := activeNodes(graph, s.DiskSlotNumber(i))
+		file := graph[nodes.File]
+		hasDescriptor := file.Driver == "file" || file.Driver == "host_device" // RBD has none, and no cache either
+		if d.DropsFUA() && hasDescriptor {
+			err = errors.Join(err, m.reopenWriteThrough(ctx, file.path()))
+		}
+	}
+	return err
 }
 
 func (m *Machine) reopenWriteThrough(ctx context.Context, path string) (err error) {

@@ -3,6 +3,7 @@ package vm
 import (
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"testing"
 
@@ -98,5 +99,36 @@ func TestResumedSATADiskIsWriteThrough(t *testing.T) {
 	got := imageDescriptor(t, m, r.Layout.DiskFile(r.Spec.Disks[0], false).Path)
 	if !got.IsWriteThrough() || len(got.Locks) == 0 {
 		t.Errorf("the image has the flags %#o and the locks %v", got.Flags, got.Locks)
+	}
+}
+
+func TestRelocatedSATADiskIsWriteThrough(t *testing.T) {
+	t.Parallel()
+	r := requestWithBothBuses(t)
+	m := mustStart(t, realPlatform(t), r)
+	to := DiskFile{Path: filepath.Join(shortDir(t), "moved"), Format: specs.FormatRaw}
+	must(t, os.WriteFile(to.Path, make([]byte, specs.MiB), 0o600))
+
+	must(t, m.StartRelocation(t.Context(), 0, to, func(int64, int64) {}))
+	must(t, m.StopCPUs(t.Context()))
+	must(t, m.FinishRelocationCopy(t.Context(), 0))
+	current, err := m.CommitOrAbortRelocation(t.Context(), 0, to.Path)
+	must(t, err)
+	must(t, m.GrowDisk(t.Context(), 0, to, 2<<20)) // QEMU reconsiders its descriptor whenever it changes permissions
+
+	if current != to || !imageDescriptor(t, m, to.Path).IsWriteThrough() {
+		t.Errorf("the disk is %v, and %s has the flags %#o", current, to.Path, imageDescriptor(t, m, to.Path).Flags)
+	}
+
+	// A hole is not durable until the next flush, whatever the descriptor's flags.
+	var nodes []struct {
+		Name         string `json:"node-name"`
+		DetectZeroes string `json:"detect_zeroes"`
+	}
+	must(t, m.monitor.Execute(t.Context(), "query-named-block-nodes", qmpObject{"flat": true}, &nodes))
+	for _, node := range nodes {
+		if node.Name == alternateNodes(0).Format && node.DetectZeroes != "off" {
+			t.Errorf("the disk turns zeros into holes: %s", node.DetectZeroes)
+		}
 	}
 }
