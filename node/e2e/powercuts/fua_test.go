@@ -5,11 +5,13 @@ package powercuts
 import (
 	"flag"
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"vmctl/packaging/lab"
+	"vmctl/packaging/lab/drive"
 	"vmctl/packaging/lab/native"
 )
 
@@ -26,18 +28,49 @@ const (
 // TestFUAOnSATA cuts the power under a guest that commits as SQL Server does on Windows.
 func TestFUAOnSATA(t *testing.T) {
 	binary := buildVmctl(t)
-	kernel, err := native.Build(t.Context(), t.TempDir())
+	for level := range strings.SplitSeq(*fuaLevels, ",") {
+		t.Run(level, func(t *testing.T) {
+			t.Logf("replay with -run TestFUAOnSATA -fua.level %s -fua.cuts %d -seed %d", level, *fuaCuts, *seed)
+			c := startCommitter(newSite(t, binary, level, committerMemory), "1G")
+			for n := range *fuaCuts {
+				c.survive(n)
+			}
+		})
+	}
+}
+
+// TestFUAOnABlockDevice covers direct I/O, as on LVM, which leaves a write in the drive's cache.
+func TestFUAOnABlockDevice(t *testing.T) {
+	s := newSite(t, buildVmctl(t), unprotected, committerMemory)
+	device, err := s.A.AttachDrive(drive.Config{Size: 1 << 30, Seed: s.random.Uint64()})
+	s.must(err)
+
+	path := "/dev/" + s.ID // vmctl expects a device there
+	s.must(os.Symlink(device.Device(), path))
+	t.Cleanup(func() { s.must(os.Remove(path)) })
+
+	c := startCommitter(s, "path="+path+",format=raw")
+	for n := range 2 {
+		c.survive(n)
+	}
+}
+
+// TestFUAAfterAnUpgrade upgrades only the owner, under a guest that the latest release has started.
+func TestFUAAfterAnUpgrade(t *testing.T) {
+	binary := buildVmctl(t)
+	released, err := lab.LatestRelease.BuildVmctl(t.Context(), repoRoot)
 	if err != nil {
 		t.Fatal(err)
 	}
 
-	for level := range strings.SplitSeq(*fuaLevels, ",") {
-		t.Run(level, func(t *testing.T) {
-			t.Logf("replay with -run FUA -fua.level %s -fua.cuts %d -seed %d", level, *fuaCuts, *seed)
-			c := startCommitter(newSite(t, binary, level, committerMemory), kernel)
-			for n := range *fuaCuts {
-				c.survive(n)
-			}
+	for name, cut := range map[string]int{"the replica": 1, "the owner's disk": 3} {
+		t.Run(name, func(t *testing.T) {
+			c := startCommitter(newSite(t, released, "restart", committerMemory), "1G")
+			c.awaitLevel()
+			c.must(c.A.KillAgent())
+			c.A.SetAgentBinary(binary)
+			c.must(c.A.StartAgent(t.Context()))
+			c.survive(cut)
 		})
 	}
 }
@@ -49,9 +82,11 @@ type committer struct {
 	client *native.Client
 }
 
-func startCommitter(s *site, kernel string) *committer {
+func startCommitter(s *site, disk string) *committer {
+	kernel, err := native.Build(s.t.Context(), s.Dir)
+	s.must(err)
 	guest, err := native.Create(s.t.Context(), s.Lab, kernel, lab.GuestName,
-		"--memory", fmt.Sprint(committerMemory>>20, "M"), "--disk", "1G,bus=sata", "--nic", "bridge=br0")
+		"--memory", fmt.Sprint(committerMemory>>20, "M"), "--disk", disk+",bus=sata", "--nic", "bridge=br0")
 	s.must(err)
 	s.watchGuest(guest.UUID)
 	if s.level != unprotected {

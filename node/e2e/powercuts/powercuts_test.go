@@ -41,7 +41,7 @@ func TestPowerCuts(t *testing.T) {
 				t.Fatalf("there is no kind %q: use owner, both, apart, migration or partition", name)
 			}
 			t.Run(level+"/"+name, func(t *testing.T) {
-				t.Logf("replay with -level %s -kind %s -cuts %d -seed %d", level, name, *cuts, *seed)
+				t.Logf("replay with -run TestPowerCuts -level %s -kind %s -cuts %d -seed %d", level, name, *cuts, *seed)
 				s := newSite(t, binary, level, guestMemory)
 				s.startServer(files)
 				s.mustResume = level == durable && (name == "owner" || name == "partition")

@@ -83,6 +83,7 @@ func (s *site) startPlainSATA(ctx context.Context, name string) (native.Guest, e
 	}
 
 	guest, command := native.PlainSATA(s.kernel, image, dir)
+	command = append([]string{"setsid"}, command...) // like a guest of vmctl, because the scheduler groups processes by session
 	_, err = s.spawn(s.A, command...)
 	return guest, err
 }
