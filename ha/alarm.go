@@ -113,6 +113,9 @@ func (c *LeaseCore) notTakenOverText(g *guest) string {
 	if _, reason := c.failoverBlocker(g); reason != nil {
 		return fmt.Sprintf("%s is unreachable, but its guest is not taken over: %s", g.rec.Owner, reason())
 	}
+	if g.cand.isRefusedForGood {
+		return fmt.Sprintf("%s is unreachable, but its guest is not taken over: the third vote does not agree", g.rec.Owner)
+	}
 	return fmt.Sprintf("%s is unreachable, but its guest is not taken over yet", g.rec.Owner)
 }
 

@@ -58,7 +58,7 @@ func (c *LeaseCore) askWitness(g *guest) {
 	g.cand.askedAt = c.now
 	c.emit(Send{To: c.cluster.witness(), Message: FailoverPreVote{
 		From: c.self, Boot: c.boot, Seq: seq, Guest: g.rec.Guest, Epoch: g.rec.Epoch + 1, Force: g.cand.force, Fast: fast,
-		First:   g.rec.asFirstOfSuccessor(),
+		Record:  g.rec.shared(),
 		Stopped: !g.rec.Run,
 	}})
 }
@@ -190,8 +190,8 @@ func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 	if verdict, _ := c.failoverBlocker(g); verdict != "" {
 		return // stepStandby reports the blocker at the end of this step
 	}
-	if g.cand.force && m.Verdict == UnknownGuest && g.rec.Arbiter != m.From {
-		// This witness has never granted a lease for the guest, so it says no more than an unreachable one.
+	if g.cand.force && m.Record.Epoch < g.rec.Epoch && !m.Record.Gone {
+		// This witness has granted no lease in the guest's epoch, so it says no more than an unreachable one.
 		g.cand.force = false
 		c.forcePromote(g, Promote{ID: g.cand.promoteID})
 		return
@@ -200,18 +200,14 @@ func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 		return // a witness of an older release has answered another question
 	}
 	if !m.Would {
-		verdict := WitnessRefuses
-		if m.Verdict == ReplicaOutdated { // lasts until the owner resyncs the replica or a user intervenes
-			verdict = ReplicaOutdated
-		}
-		c.explain(g, verdict, func() string { return fmt.Sprintf("%s does not agree to a failover: %s", m.From, m.Reason) })
+		c.explainRefusal(g, m)
 		if m.Verdict == Stopped && g.cand.onDemand {
 			m.Reason = "it runs an older release, which gives no vote for a stopped guest"
 		}
 		c.finishPromote(g, c.refusalCode(g, m.Verdict), fmt.Sprintf("the third vote does not agree to a failover: %s", m.Reason))
 		return
 	}
-	if g.cand.force && !g.cand.acceptOutdated && m.Record.Outdated {
+	if g.cand.force && !g.cand.acceptOutdated && m.Record.Outdated && !g.rec.newerThan(m.Record) {
 		c.finishPromote(g, CodeOutdated, fmt.Sprintf("not promoting: %s knows that the replica here lacks acknowledged writes", m.From))
 		g.cand = g.cand.reset()
 		return
@@ -225,6 +221,28 @@ func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 		g.rec.Promised = 0
 	}
 	c.startClaim(g, m.FromBoot)
+}
+
+// explainRefusal reports why the witness would refuse a failover, and whether waiting can change that.
+func (c *LeaseCore) explainRefusal(g *guest, m FailoverPreVoteReply) {
+	verdict, reason := WitnessRefuses, m.Reason
+	switch m.Verdict {
+	case ReplicaOutdated, Removed, NotStandby:
+		verdict = m.Verdict
+	case Stopped, Unprotected, VerdictOwnerLacksTiebreaker, UnknownGuest, WrongOwner, WrongEpoch:
+		verdict = WitnessDisagrees
+	}
+
+	isLasting := verdict != WitnessRefuses
+	if isLasting && g.rec.newerThan(m.Record) {
+		verdict, reason = WitnessDisagrees, "it has missed the guest's latest changes, and needs an upgrade to learn them from this node"
+	}
+
+	if g.cand.refusal != "" && g.cand.refusal != m.Verdict { // the former reason may say to wait
+		g.lastVerdict = ""
+	}
+	g.cand.refusal, g.cand.isRefusedForGood = m.Verdict, isLasting
+	c.explain(g, verdict, func() string { return fmt.Sprintf("%s does not agree to a failover: %s", m.From, reason) })
 }
 
 // startClaim sends the witness a new request (OwnershipClaim) to make this node the guest's owner. Before
@@ -262,7 +280,14 @@ func (c *LeaseCore) claimWitness(g *guest) NodeID {
 // restarted since the request, retryClaim sends a request with a new ID, whose answer then counts
 // for the earlier requests too.
 func (c *LeaseCore) retryClaim(g *guest) {
-	w := c.contact(c.claimWitness(g))
+	witness := c.claimWitness(g)
+	if !c.isReachable(witness) && c.now-c.start > c.timers.failureTimeout {
+		c.explain(g, NoWitness, func() string {
+			return fmt.Sprintf("a failover has begun, but the third vote, %s, is unreachable", witness)
+		})
+	}
+
+	w := c.contact(witness)
 	switch {
 	case w.boot == 0:
 	case g.cand.claimID == 0:

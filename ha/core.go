@@ -81,8 +81,12 @@ func NewLeaseCore(setup LeaseCoreSetup) (*LeaseCore, error) {
 		c.guests[i].nodeRoles = &nodeRoles{}
 		// If the agent restarted in the middle of a takeover, a lease that it granted to the former
 		// owner may still be valid. Do not run the guest until such a lease has expired.
-		if g := &c.guests[i]; g.rec.Owner == c.self && g.rec.Taking {
+		g := &c.guests[i]
+		if g.rec.Owner == c.self && g.rec.Taking {
 			g.hold.quietUntil = c.start + c.windowOf(&g.rec)
+		}
+		if g.rec.Owner == c.self && !g.rec.Run && !g.rec.Alone { // no other voter may have stored the stop
+			g.hold.stopRev = g.rec.Rev
 		}
 	}
 	return c, nil

@@ -41,6 +41,7 @@ const (
 	MutantSourceAssumedOutdated = mutantSourceAssumedOutdated
 
 	MutantStoppedIgnoresOutdated = mutantStoppedIgnoresOutdated
+	MutantCatchUpWithAnyRecord   = mutantCatchUpWithAnyRecord
 )
 
 // Mutate disables rules in a new core.

@@ -98,6 +98,10 @@ type candidacy struct {
 	onDemand        bool   // a TakeOverStopped request is pending
 	promoteID       uint64 // ID of the Promote or TakeOverStopped request to answer
 	promoteDeadline Time
+
+	// These fields affect only explanations.
+	refusal          LeaseVerdict // the witness's last answer to a query
+	isRefusedForGood bool         // that answer stands until the owner returns
 }
 
 // hasRequest reports whether a request waits for the outcome of the failover.

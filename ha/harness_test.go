@@ -17,21 +17,22 @@ const (
 // harness runs two nodes and a witness on one clock, over a network that delivers either
 // immediately or not at all. Its log records decisions, not traffic.
 type harness struct {
-	t           *testing.T
-	now         Time
-	core        map[NodeID]*LeaseCore
-	witness     *Witness
-	boot        map[NodeID]uint64
-	disk        map[NodeID]map[GuestID]GuestRecord
-	cluster     map[NodeID]ClusterConfig
-	down        map[NodeID]bool
-	cut         map[[2]NodeID]bool
-	storeFails  map[NodeID]bool // voters whose store fails
-	actions     map[NodeID][]Action
-	fenceDevice func(node NodeID) string // the fencing device's error; "" confirms the power-off
-	drilled     map[NodeID]bool          // the voters that get no renewals of the first epoch
-	log         strings.Builder
-	queue       []envelope
+	t              *testing.T
+	now            Time
+	core           map[NodeID]*LeaseCore
+	witness        *Witness
+	boot           map[NodeID]uint64
+	disk           map[NodeID]map[GuestID]GuestRecord
+	cluster        map[NodeID]ClusterConfig
+	down           map[NodeID]bool
+	cut            map[[2]NodeID]bool
+	storeFails     map[NodeID]bool // voters whose store fails
+	actions        map[NodeID][]Action
+	fenceDevice    func(node NodeID) string // the fencing device's error; "" confirms the power-off
+	drilled        map[NodeID]bool          // the voters that get no renewals of the first epoch
+	isWitnessOlder bool                     // it ignores the record in a pre-vote, as release 0.5.0 does
+	log            strings.Builder
+	queue          []envelope
 }
 
 type envelope struct {
@@ -148,6 +149,10 @@ func (b *harness) execute(id NodeID, list []Action) {
 		case Send:
 			if heartbeat, ok := a.Message.(Heartbeat); ok && b.drilled[a.To] {
 				a.Message = heartbeat.WithoutRenewals(func(r GuestRecord) bool { return r.Epoch == 1 })
+			}
+			if preVote, ok := a.Message.(FailoverPreVote); ok && b.isWitnessOlder {
+				preVote.Record = GuestRecord{}
+				a.Message = preVote
 			}
 			if !b.down[a.To] && !b.cut[[2]NodeID{id, a.To}] {
 				b.queue = append(b.queue, envelope{a.To, Received{Message: a.Message}})

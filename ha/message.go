@@ -63,8 +63,8 @@ type FailoverPreVote struct {
 	Epoch uint64 // the epoch to be claimed
 	Force bool   // manual promotion: the witness only requires that the owner's lease has expired, even if the replica is outdated
 	Fast  bool   `msgpack:",omitempty"` // fast failover: the witness requires GuestRecord.Gated in place of an expired lease
-	// First is the first record of a seat that follows a ceded one. Its owner may have died before it reached the witness.
-	First *GuestRecord `msgpack:",omitempty"`
+	// Record is the sender's copy of the owner's record, which the witness may have missed. See catch_up.go.
+	Record GuestRecord `msgpack:"First"`
 	// Stopped is set if the sender knows that the guest is stopped, and wants it nevertheless.
 	Stopped bool `msgpack:",omitempty"`
 }
@@ -159,6 +159,7 @@ const (
 	Fencing                     LeaseVerdict = "fencing"
 	FenceFailed                 LeaseVerdict = "fence-failed"
 	WitnessRefuses              LeaseVerdict = "witness-refuses"
+	WitnessDisagrees            LeaseVerdict = "witness-disagrees" // the witness's record rules a failover out, and only the owner could change it
 	VerdictClaimingOwnership    LeaseVerdict = "claiming"
 	VerdictClaimRefused         LeaseVerdict = "withdrawn"
 

@@ -41,6 +41,7 @@ const (
 	mutantGateNeverLapses
 	mutantSourceAssumedOutdated
 	mutantStoppedIgnoresOutdated
+	mutantCatchUpWithAnyRecord
 )
 
 func (m mutant) has(x mutant) bool { return m&x != 0 }

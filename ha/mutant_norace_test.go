@@ -104,6 +104,7 @@ var mutations = []mutation{
 	{name: "switchover: the source is taken for outdated", rule: ha.MutantSourceAssumedOutdated, keepsCopy: true, mode: ha.ModeFence, want: lostWrites},
 	{name: "stopped: outdated ignored by claims", rule: ha.MutantStoppedIgnoresOutdated, stopped: true, want: lostWrites},
 	{name: "stopped: the witness ignores outdated", witness: ha.MutantStoppedIgnoresOutdated, stopped: true, mode: ha.ModeWitness, want: lostWrites},
+	{name: "the witness catches up with an older record", witness: ha.MutantCatchUpWithAnyRecord, mode: ha.ModeWitness, want: lostWrites + "|" + splitBrain},
 }
 
 var onlyMutant = flag.String("ha.mutant", "", "test only the mutants whose name contains this string")

@@ -93,22 +93,3 @@ func (c *LeaseCore) useWitness(witness NodeID, seat GuestRecord) {
 		c.applyCluster(n)
 	}
 }
-
-// asFirstOfSuccessor returns the record if it can be the first of a seat that follows a ceded one, and nil otherwise.
-func (r GuestRecord) asFirstOfSuccessor() *GuestRecord {
-	if r.Rev > 1 || r.Outdated || r.Gone {
-		return nil
-	}
-	return new(r.shared())
-}
-
-// adoptSuccessor stores a seat of which the witness hears first from its standby. A witness that keeps its tombstones has
-// neither granted a lease nor stored a revision in a seat that it does not know.
-func (w *Witness) adoptSuccessor(m FailoverPreVote) {
-	if m.First == nil || !w.keepTombstones || w.find(m.Guest) != nil {
-		return
-	}
-	if r := m.First.asFirstOfSuccessor(); r != nil && r.Guest == m.Guest && r.Standby == m.From && r.Arbiter == w.self {
-		w.add(m.Guest).rec = *r
-	}
-}

@@ -119,7 +119,7 @@ func (w *Witness) onHeartbeat(m Heartbeat) {
 
 func (w *Witness) onAsk(m FailoverPreVote) {
 	reply := FailoverPreVoteReply{From: w.self, FromBoot: w.boot, Boot: m.Boot, Seq: m.Seq, Guest: m.Guest, Epoch: m.Epoch, Fast: m.Fast}
-	w.adoptSuccessor(m)
+	w.catchUp(m)
 	if g := w.find(m.Guest); g == nil {
 		reply.Verdict, reply.Reason = UnknownGuest, "the third vote does not know the guest"
 	} else {

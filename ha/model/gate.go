@@ -67,7 +67,7 @@ func withoutFastFailover(m ha.Message) ha.Message {
 		m.FastFailover = false
 		return m
 	case ha.FailoverPreVote:
-		m.Fast = false
+		m.Fast, m.Record = false, ha.GuestRecord{}
 		return m
 	case ha.OwnershipClaim:
 		m.Fast = false

@@ -29,6 +29,7 @@ func TestUnsafe(t *testing.T) {
 		StaleHeartbeatAccepted:    {ha.ModeFence, 20, []TransitionKind{CutLink}},
 		GateOpensUnanswered:       {ha.ModeWitness, 12, []TransitionKind{OpenGate, Isolate}},
 		WitnessAssumesGate:        {ha.ModeWitness, 12, []TransitionKind{OpenGate, CutLink}},
+		WitnessTrustsStandby:      {ha.ModeWitness, 12, []TransitionKind{CutLink}},
 	} {
 		only := u.only
 		t.Run(string(v), func(t *testing.T) {

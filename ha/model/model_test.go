@@ -25,6 +25,7 @@ func TestSafe(t *testing.T) {
 		{Depth: 6, Faults: 2},
 		{Depth: 9, Faults: 2, FaultKinds: []TransitionKind{Isolate, Restart, Pause, Drift}},
 		{Depth: 7, Faults: 1, Guests: 2},
+		{Depth: 10, Faults: 3, FaultKinds: []TransitionKind{Isolate, Switchover}},
 		{Depth: 9, Faults: 3, FaultKinds: []TransitionKind{SetLease, Isolate}},
 		{Depth: 6, Faults: 3, FaultKinds: []TransitionKind{SetLease, Isolate, Restart}},
 		{Mode: ha.ModePreferredNode, Depth: 9, Faults: 2, FaultKinds: []TransitionKind{SetLease, CutLink}},
@@ -64,5 +65,19 @@ func TestSafe(t *testing.T) {
 				t.Errorf("only %d states: the search covers too little", r.States)
 			}
 		})
+	}
+}
+
+func TestGuestFailsOverAfterTheWitnessHasMissedASwitchover(t *testing.T) {
+	w := initialState(SearchBounds{})
+	for _, transition := range []Transition{{Isolate, witnessIndex, 0}, {Switchover, 0, 0}, {PowerOff, 1, 0}, {RestoreLink, 0, witnessIndex}} {
+		w.apply(transition)
+		for range 6 {
+			w.apply(Transition{Kind: PassSecond})
+		}
+	}
+
+	if w.violation != "" || !w.executes(0, 0) {
+		t.Error(w.summary(w.violation))
 	}
 }

@@ -96,7 +96,7 @@ func (w *world) feed(i int, ev ha.Event) {
 			w.queue = nil
 			return
 		}
-		w.handle(d.to, d.ev)
+		w.handle(d.to, w.trustStandby(d.ev))
 		w.queue = w.queue[1:]
 	}
 }

@@ -18,6 +18,7 @@ const (
 	StaleHeartbeatAccepted    UnsafeProtocolVariant = "fence-old-heartbeat"     // a restarted node accepts a heartbeat that was sent to it before the restart
 	GateOpensUnanswered       UnsafeProtocolVariant = "gate-opens-unanswered"   // the owner opens the gate without waiting for permission
 	WitnessAssumesGate        UnsafeProtocolVariant = "witness-assumes-gate"    // the witness takes every guest for gated
+	WitnessTrustsStandby      UnsafeProtocolVariant = "witness-trusts-standby"  // the witness takes the standby's record for newer than its own
 )
 
 // extendFromReceipt implements the unsafe variant LeaseFromReceipt: a lease starts when its
@@ -35,6 +36,18 @@ func (w *world) extendFromReceipt(i int, ev ha.Event) {
 			}
 		}
 	}
+}
+
+// trustStandby implements WitnessTrustsStandby: it raises the revision of the record in a pre-vote.
+func (w *world) trustStandby(ev ha.Event) ha.Event {
+	in, _ := ev.(ha.Received)
+	m, isPreVote := in.Message.(ha.FailoverPreVote)
+	if w.variant != WitnessTrustsStandby || !isPreVote {
+		return ev
+	}
+
+	m.Record.Rev += 100
+	return ha.Received{Message: m}
 }
 
 // gateway replaces the witness in the unsafe variant PingTargetAsTiebreaker. Like a router used as a ping

@@ -55,7 +55,7 @@ func (r release) message(m ha.Message) ha.Message {
 		}
 		return m
 	case ha.FailoverPreVote:
-		m.Fast = false
+		m.Fast, m.Record = false, ha.GuestRecord{}
 		return m
 	case ha.FailoverPreVoteReply:
 		m.Record, m.Fast = r.record(m.Record), false

@@ -148,7 +148,8 @@ func PromoteCommandLine(guestName string) string {
 // will hold for as long as the guest's owner is unreachable. Waiting does not help in that case.
 func BlocksFailoverPersistently(verdict ha.LeaseVerdict) bool {
 	switch verdict {
-	case ha.NoTiebreaker, ha.VerdictOwnerLacksTiebreaker, ha.ReplicaOutdated, ha.ReplicaNotReady, ha.NoWitness, ha.OwnerNotSeen, ha.FenceFailed:
+	case ha.NoTiebreaker, ha.VerdictOwnerLacksTiebreaker, ha.ReplicaOutdated, ha.ReplicaNotReady, ha.NoWitness, ha.OwnerNotSeen, ha.FenceFailed,
+		ha.WitnessDisagrees:
 		return true
 	}
 	return false

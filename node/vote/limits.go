@@ -71,8 +71,8 @@ func (c *cluster) checkLimits(p pair, m ha.Message) error {
 	case ha.Heartbeat:
 		return c.checkHeartbeat(p, m)
 	case ha.FailoverPreVote:
-		if m.First != nil { // the witness may store it
-			return c.checkHeartbeat(p, ha.Heartbeat{Renewals: []ha.GuestRecord{*m.First}})
+		if m.Record.Guest != "" { // the witness may store it
+			return c.checkHeartbeat(p, ha.Heartbeat{Renewals: []ha.GuestRecord{m.Record}})
 		}
 	case ha.OwnershipClaim:
 		if c.table.isSwept() && c.pairs[p].HasGuest(m.Guest) { // the sweep of the seat frees its claims

@@ -22,7 +22,8 @@ const (
 
 var (
 	claimVerdicts = []ha.LeaseVerdict{
-		ha.VerdictAskingWitness, ha.VerdictClaimingOwnership, ha.WitnessRefuses, ha.NoWitness, ha.FenceDelayed, ha.Fencing, ha.FenceFailed,
+		ha.VerdictAskingWitness, ha.VerdictClaimingOwnership, ha.WitnessRefuses, ha.WitnessDisagrees, ha.NoWitness,
+		ha.FenceDelayed, ha.Fencing, ha.FenceFailed,
 	}
 	startKinds = []string{"recovery-waits", "recovery-starts", "recovery-retry", "resume-failed"}
 	// outcomes has the kinds of events that end a failover.
