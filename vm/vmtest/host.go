@@ -21,8 +21,9 @@ type Host struct {
 	OnLaunch      func() error // may delay or fail a launch
 	OnPowerButton func() bool  // reports whether the guest shuts down, which it does by default
 
-	site *Site
-	name string
+	site      *Site
+	name      string
+	isExcused bool
 }
 
 // NewHost adds a host to the site.
@@ -33,6 +34,25 @@ func (h *Host) Running() int {
 	h.site.mu.Lock()
 	defer h.site.mu.Unlock()
 	return len(h.qemus())
+}
+
+// Executing returns the UUIDs of the guests whose vCPUs are running.
+func (h *Host) Executing() (uuids []string) {
+	h.site.mu.Lock()
+	defer h.site.mu.Unlock()
+	for _, q := range h.qemus() {
+		if q.isExecuting() {
+			uuids = append(uuids, q.config.Guest.UUID)
+		}
+	}
+	return uuids
+}
+
+// Excuse sets whether the host's guests may also run elsewhere, as they do while an operator wrongly calls the host off.
+func (h *Host) Excuse(isExcused bool) {
+	h.site.mu.Lock()
+	defer h.site.mu.Unlock()
+	h.isExcused = isExcused
 }
 
 func (h *Host) qemus() []*qemu {

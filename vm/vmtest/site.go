@@ -54,11 +54,11 @@ func (s *Site) countBoot(uuid string) uint64 {
 
 // checkRunsOnce is called whenever a QEMU may have begun to execute.
 func (s *Site) checkRunsOnce(q *qemu) {
-	if !q.isExecuting() {
+	if !q.isExecuting() || q.host.isExcused {
 		return
 	}
 	for _, other := range s.alive {
-		if other != q && other.config.Guest.UUID == q.config.Guest.UUID && other.isExecuting() {
+		if other != q && !other.host.isExcused && other.config.Guest.UUID == q.config.Guest.UUID && other.isExecuting() {
 			s.report("%s ran twice, on %s and on %s", q.config.Guest.Name, other.host.name, q.host.name)
 		}
 	}

@@ -67,9 +67,17 @@ func New(t *testing.T) *Agent {
 // AddHost starts the agent of a new host, which is not in a cluster.
 func (s *Site) AddHost(name string) *Agent {
 	s.T.Helper()
-	n := s.newAgent(name)
+	return s.AddHostNamed(name, name)
+}
+
+// AddHostNamed is like AddHost for a host that takes the name of another host's node.
+func (s *Site) AddHostNamed(host, node string) *Agent {
+	s.T.Helper()
+	n := s.newAgent(host)
+	n.Node = node
+	n.Config.Name = node
 	s.Agents = append(s.Agents, n)
-	s.Start(name)
+	s.Start(host)
 	return n
 }
 

@@ -49,13 +49,21 @@ const WitnessHost = "w"
 // WithSite runs test in a synctest bubble with a cluster of two hosts and a witness, or of more hosts and etcd.
 func WithSite(t *testing.T, hosts int, test func(*testing.T, *Site)) {
 	t.Helper()
-	inBubble(t, NewSite, func(t *testing.T, s *Site) {
-		s.formCluster(hosts)
+	WithSiteWithoutWitness(t, hosts, func(t *testing.T, s *Site) {
 		if hosts == 2 {
 			w := s.StartWitness(WitnessHost)
 			_, err := s.A.Client.AddWitness(t.Context(), w.Addr, w.Token())
 			s.Must(err)
 		}
+		test(t, s)
+	})
+}
+
+// WithSiteWithoutWitness is like WithSite, but a pair has no automatic failover.
+func WithSiteWithoutWitness(t *testing.T, hosts int, test func(*testing.T, *Site)) {
+	t.Helper()
+	inBubble(t, NewSite, func(t *testing.T, s *Site) {
+		s.formCluster(hosts)
 		test(t, s)
 	})
 }
