@@ -36,6 +36,9 @@ type WitnessLink struct{ Up bool }
 type AddGuest struct {
 	ID     uint64
 	Record GuestRecord
+	// PeerIsRemoved says that an operator has shut the peer's host out for good, so that it will confirm nothing. The guest then
+	// replaces a record of an earlier epoch that the peer owns, or that waits for the peer to hear of its removal.
+	PeerIsRemoved bool
 }
 
 // RemoveGuest removes a guest that this node owns and that the caller has stopped. The removal is

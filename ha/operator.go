@@ -84,15 +84,20 @@ func (c *LeaseCore) forceUnleased(g *guest, e Promote) {
 }
 
 func (c *LeaseCore) addGuest(e AddGuest) {
+	known := c.find(e.Record.Guest)
 	switch {
 	case e.Record.Guest == "":
 		c.reply(e.ID, CodeInvalid, "a guest needs an id")
 		return
-	case c.find(e.Record.Guest) != nil:
+	case known != nil && !c.supersedes(e, known.rec):
 		c.reply(e.ID, CodeConflict, "the guest exists already")
 		return
 	}
 	g := c.add(e.Record.Guest)
+	if known != nil {
+		c.finishPromote(g, CodeConflict, "the guest has a new owner now")
+		g.hold, g.cand = ownerState{}, candidacy{}
+	}
 	level := e.Record.Level
 	if level == "" {
 		level = LevelNone
@@ -104,11 +109,18 @@ func (c *LeaseCore) addGuest(e AddGuest) {
 	g.rec.Arbiter = c.desiredArbiter(g) // a new guest starts with a lease, so it can have its tiebreaker at once
 	g.rec.Bound = g.rec.Arbiter
 	g.hold.since, g.hold.ungated = c.now, true
-	if g.rec.Epoch == 1 { // no other voter knows the guest yet
+	if g.rec.Epoch == 1 || e.PeerIsRemoved { // no other node can have run the guest
 		g.hold.confirmed, g.hold.peerOffRev = true, g.rec.Rev
 	}
 	c.sendNow = true
 	c.reply(e.ID, OK, "")
+}
+
+// supersedes reports whether a new guest may take the place of a known record. A claim that the witness may have granted must
+// run its course.
+func (c *LeaseCore) supersedes(e AddGuest, known GuestRecord) bool {
+	isAbandoned := known.Gone || (known.Owner != c.self && known.Promised == 0)
+	return e.PeerIsRemoved && isAbandoned && e.Record.Epoch > known.Epoch
 }
 
 // ownedGuest returns a guest that this node owns. Otherwise it refuses the request and returns nil.

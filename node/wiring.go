@@ -363,7 +363,7 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	registrar := guests.NewRegistrar(n.base, n.db, n.hardware, p.capacity, p.topology, p.viewer)
 	p.remover = guests.NewRemover(n.base, n.db, p.storage, n.diverged, p.topology, p.power, registrar)
 	p.creator = guests.NewCreator(n.base, n.db, n.hardware, p.capacity, n.devices, p.storage, p.topology, p.viewer, p.remover)
-	p.editor = guests.NewEditor(n.base, n.hardware, p.capacity, n.devices, p.topology, p.viewer)
+	p.editor = guests.NewEditor(n.base, n.hardware, p.capacity, n.devices, p.topology, p.viewer, registrar)
 	diskEditor := disks.NewEditor(n.base, p.pools, n.hardware, p.capacity, p.storage, p.editor, p.viewer)
 	p.diskEditor = diskEditor
 	diskMover := disks.NewMover(n.base, p.pools, n.hardware, p.capacity, p.storage, p.topology)

@@ -79,6 +79,8 @@ type HelloReply struct {
 type RefusedError struct {
 	Code    string `msgpack:"code"`
 	Message string `msgpack:"message"`
+	// IsExpelled tells a node that its grown cluster has removed it.
+	IsExpelled bool `msgpack:"expelled,omitempty"`
 }
 
 func (r *RefusedError) Error() string { return r.Message }

@@ -15,7 +15,6 @@ import (
 
 	"vmctl/ha"
 	"vmctl/ha/seat"
-	"vmctl/ha/wire"
 	"vmctl/node/lease"
 	"vmctl/node/model"
 	"vmctl/node/records"
@@ -50,14 +49,18 @@ type Members struct {
 	witnessAddrs sync.Map    // witnessAddr by ID
 	isVouchedFor atomic.Bool // a witness has admitted this run
 
+	// The lease core reads these two for each renewal, so they must not wait for mu or the disk.
+	isSelfExpelled     atomic.Bool
+	isRefusedByWitness atomic.Bool
+	refused            chan struct{} // capacity 1; see Refused
+
 	admitMu task.Mutex // held from the check of a join token until its use
 
-	mu           sync.Mutex
-	record       MembershipRecord
-	identity     *transport.TLSIdentity // nil if the node is not in a cluster
-	changed      chan struct{}          // closed and replaced when record changes
-	dialFailed   map[string]bool        // by node: the last dial got no answer
-	expelledFrom string                 // the ID of the cluster whose member has refused this node with codeExpelled
+	mu         sync.Mutex
+	record     MembershipRecord
+	identity   *transport.TLSIdentity // nil if the node is not in a cluster
+	changed    chan struct{}          // closed and replaced when record changes
+	dialFailed map[string]bool        // by node: the last dial got no answer
 }
 
 // NewMembers returns the cluster membership of this node, given its Presence, which has its name, and the paths that it
@@ -65,7 +68,7 @@ type Members struct {
 func NewMembers(db *store.DB, network transport.Network, presence *Presence, advertised ...transport.Path) *Members {
 	m := &Members{
 		db: db, network: network, self: presence.self, paths: advertised, presence: presence,
-		dialFailed: map[string]bool{}, changed: make(chan struct{}),
+		dialFailed: map[string]bool{}, changed: make(chan struct{}), refused: make(chan struct{}, 1),
 	}
 	m.gate = lineage.New(db, lineage.Options{IsPresent: presence.IsPresent, OnRefusal: m.noteRefusal})
 	if len(advertised) > 0 {
@@ -109,6 +112,9 @@ func (m *Members) Load() error {
 	if m.record, m.identity, err = row.Value.withSettledKeys(m.self); err != nil {
 		return err
 	}
+
+	m.noteOwnExpulsion(m.record.Roster)
+	m.isRefusedByWitness.Store(m.record.IsRefusedByWitness)
 	return errors.Join(m.updateMemberAddr(m.self, m.addr, nil), m.updateMemberPaths(m.self, m.ownPaths()))
 }
 
@@ -153,6 +159,7 @@ func (m *Members) setLocked(record MembershipRecord, identity *transport.TLSIden
 	close(m.changed)
 	m.record, m.identity, m.changed = record, identity, make(chan struct{})
 	m.requireInstallations(record)
+	m.noteOwnExpulsion(record.Roster)
 }
 
 // Changed returns a channel that is closed at the next change of the membership.
@@ -272,8 +279,7 @@ func (m *Members) updateMemberAddr(memberName, advertisedAddr string, from net.A
 func (m *Members) CheckIsMember(nodeName string) error {
 	record, _ := m.MembershipAndTLSIdentity()
 	if nodeName != m.self && m.IsExpelled(nodeName) {
-		refusal := &wire.RefusedError{Code: codeExpelled, Message: fmt.Sprintf("node %q was removed from this cluster", nodeName)}
-		return errors.Join(refusal, transport.ErrUntrusted)
+		return errors.Join(expulsionOf(nodeName, record.Keys.Pins[nodeName]), transport.ErrUntrusted)
 	}
 	if !slices.ContainsFunc(record.Members, func(i Member) bool { return i.Name == nodeName }) {
 		return fmt.Errorf("node %q has left this cluster: %w", nodeName, transport.ErrUntrusted)
@@ -374,7 +380,8 @@ func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string
 	if err != nil {
 		return fmt.Errorf("forget the cluster: %w", err)
 	}
-	m.expelledFrom = "" // this host may join again
+	m.isSelfExpelled.Store(false) // this host may join again
+	m.isRefusedByWitness.Store(false)
 	m.setLocked(MembershipRecord{}, nil)
 	return nil
 }

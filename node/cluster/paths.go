@@ -213,9 +213,6 @@ func (m *Members) dial(ctx context.Context, node, purpose, guest string, opts wi
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.dialFailed[node] = err != nil && refused == nil
-	if refused != nil && refused.Code == codeExpelled {
-		m.expelledFrom = id.Cluster
-	}
 	return conn, err
 }
 

@@ -69,6 +69,9 @@ func (p *Peers) IsMember(node string) bool {
 // IsExpelled reports whether the cluster has removed the named node.
 func (p *Peers) IsExpelled(node string) bool { return p.Members.IsExpelled(node) }
 
+// IsRemoved is like Members.IsRemoved.
+func (p *Peers) IsRemoved(node string) bool { return p.Members.IsRemoved(node) }
+
 // IsRevoked reports whether the present host of the named node is shut out.
 func (p *Peers) IsRevoked(node string) bool { return p.Members.Keyring().Pins[node].IsRevoked() }
 

@@ -26,6 +26,8 @@ type MembershipRecord struct {
 	// Keys is dropped by vmctl 0.3.0, and then comes back from the other nodes.
 	Keys     keyring.Keyring           `msgpack:"keys"`
 	Receipts map[string]WitnessReceipt `msgpack:"receipts,omitempty"` // by the witness's ID
+	// IsRefusedByWitness keeps a boot from undoing Members.SetRefusedByWitness.
+	IsRefusedByWitness bool `msgpack:"refused_by_witness,omitempty"`
 }
 
 // WitnessReceipt describes the pins that a witness has last confirmed to this node.

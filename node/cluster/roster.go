@@ -32,14 +32,12 @@ func (m *Members) IsExpelled(node string) bool {
 	return roster != nil && slices.Contains(roster.Expelled, node)
 }
 
-// codeExpelled is the code with which a node refuses the connections of a removed one.
-const codeExpelled = "expelled"
-
-// WasRefusedAsExpelled reports whether a member has said that the cluster has removed this node.
-func (m *Members) WasRefusedAsExpelled() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.identity != nil && m.expelledFrom == m.identity.Cluster
+// IsRemoved reports whether an operator has removed the named node's host, and no other host has taken the name. A pair keeps
+// such a node as a member.
+func (m *Members) IsRemoved(node string) bool {
+	record, _ := m.MembershipAndTLSIdentity()
+	awaitsHost := func(member Member) bool { return member.Name == node && member.Installation > record.Joins } // see ShutOutPeer
+	return m.IsExpelled(node) || slices.ContainsFunc(record.Members, awaitsHost)
 }
 
 // AdoptRoster stores a roster unless this node has a newer one. If the roster turns a pair into a

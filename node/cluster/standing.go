@@ -29,11 +29,11 @@ func (p *Peers) StartGate(databasePath string) error {
 // Gate returns what keeps out replaced hosts and copies of state directories, including this node's.
 func (m *Members) Gate() *lineage.Gate { return m.gate }
 
-// IsTrusted reports whether this node may vote and run guests: nothing suggests that its state directory is a copy or was replaced.
+// IsTrusted reports whether this node may connect and vote: nothing suggests that its state directory is a copy or was replaced.
 func (m *Members) IsTrusted() bool { return m.gate.Standing() == lineage.Trusted }
 
-// IsTrusted is like Members.IsTrusted. A node that is not must also leave backup targets and virtual IPs alone.
-func (p *Peers) IsTrusted() bool { return p.Members.IsTrusted() }
+// IsTrusted reports whether this node may run guests, fence its peer, and use backup targets and virtual IPs.
+func (p *Peers) IsTrusted() bool { return p.Members.IsTrusted() && !p.Members.IsShutOut() }
 
 // IsVoterCurrent reports whether a third vote is known to run a later release than 0.3.0.
 func (p *Peers) IsVoterCurrent(id ha.NodeID) bool {
@@ -115,8 +115,9 @@ func (m *Members) connect(
 	to.Links = &m.linkShares
 	began := time.Now()
 	conn, err := m.dialWithCurrentKey(ctx, id, to, purpose, guest, opts)
-	if purpose != vote.PurposeSweep && purpose != transport.PurposePins { // former witnesses get these too, and have no say
-		m.heedAnswer(to, began, err)
+	isToAnyWitness := len(to.Fingerprint) > 0 && (purpose == vote.PurposeSweep || purpose == transport.PurposePins)
+	if !isToAnyWitness { // a former witness has no say
+		m.heedAnswer(id, to, began, err)
 	}
 	return conn, err
 }
@@ -136,18 +137,23 @@ func (m *Members) dialWithCurrentKey(
 	}
 }
 
-// heedAnswer acts on the result of a handshake. A witness can withhold its vote, but must not be able to stop running guests. It is
-// therefore believed only in its first answer after a boot of this host, which is when a clone begins.
-func (m *Members) heedAnswer(to transport.DialTarget, began time.Time, err error) {
-	code, isWitness := refusalCode(err), len(to.Fingerprint) > 0
+// heedAnswer acts on the result of a handshake that was made as id. A witness must not be able to shut a running host out for good,
+// so it can call this one a copy only in its first answer after a boot, which is when a clone begins.
+func (m *Members) heedAnswer(id *transport.TLSIdentity, to transport.DialTarget, began time.Time, err error) {
+	code := refusalCode(err)
+	isWitness := len(to.Fingerprint) > 0
+	isFirstAfterBoot := m.gate.HasRebooted() && !m.isVouchedFor.Load()
+
 	switch {
 	case m.Identity() == nil: // this node has left meanwhile
 	case err == nil && isWitness:
 		m.isVouchedFor.Store(true)
 	case code == lineage.CodeWitnessCopied && isWitness:
 		m.noteRefusal(to.Name, lineage.Copied)
-	case lineage.Standing(code).IsFinal() && !isWitness, code == string(lineage.Copied) && m.gate.HasRebooted() && !m.isVouchedFor.Load():
-		m.gate.AcceptVerdict(lineage.Standing(code), began)
+	case isExpulsion(err) && !isWitness:
+		m.acceptExpulsion(id)
+	case lineage.Standing(code).IsFinal() && !isWitness, code == string(lineage.Copied) && isFirstAfterBoot:
+		m.acceptVerdict(lineage.Standing(code), began)
 	}
 }
 
@@ -181,7 +187,8 @@ func (m *Members) probe(ctx context.Context, to transport.DialTarget, purpose st
 		to.Gate = showOnly{m.gate}
 	}
 	conn, err := m.dialWithCurrentKey(ctx, id, to, purpose, "", wire.Options{})
-	if m.heedAnswer(to, began, err); err == nil {
+	m.heedAnswer(id, to, began, err)
+	if err == nil {
 		conn.Close()
 	} else if refusalCode(err) == lineage.CodeConfirmed {
 		return nil

@@ -39,12 +39,13 @@ func (d *Driver) requestOfSeats(ctx context.Context, submit func(id uint64) erro
 	})
 }
 
-// AddSeat makes this node the owner of a new guest. record.Guest is the ID of its first seat.
-func (d *Driver) AddSeat(ctx context.Context, partner string, record ha.GuestRecord) error {
+// AddSeat makes this node the owner of a new guest. The request's record has the ID of its first seat.
+func (d *Driver) AddSeat(ctx context.Context, partner string, request ha.AddGuest) error {
 	return d.requestOfSeats(ctx, func(id uint64) error {
 		err := d.seats.AddPair(d.now(), ha.NodeID(partner))
 		if err == nil {
-			d.step(input{ha.NodeID(partner), ha.AddGuest{ID: id, Record: record}})
+			request.ID = id
+			d.step(input{ha.NodeID(partner), request})
 		}
 		return err
 	})

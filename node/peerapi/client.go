@@ -89,7 +89,7 @@ func (r Router) Route(guestName string) (toOwner http.RoundTripper, _ error) {
 	defer cancel()
 	owner := ""
 	_ = g.Await(wait, func(s *state.State) bool { owner = string(s.Owner()); return owner != "" })
-	if owner == r.node || owner == "" || r.peers.IsExpelled(owner) {
+	if owner == r.node || owner == "" || r.peers.IsRemoved(owner) {
 		return nil, nil
 	}
 	if !r.peers.IsReachable(owner) {
@@ -101,8 +101,8 @@ func (r Router) Route(guestName string) (toOwner http.RoundTripper, _ error) {
 		if !g.HasConfiguredProtection() {
 			return nil, err.WithHint("It is unprotected, and may still run there. If that host is dead, "+
 				"`vmctl backup restore %s --as NEW-NAME --start` restores it here, with new addresses. "+
-				"To keep its name and addresses, first replace the host (`vmctl cluster remove %s --confirm-off`, and let a new one join), "+
-				"then run `vmctl vm rm %[1]s --force` and `vmctl backup restore %[1]s`. See also `vmctl ha why %[1]s`.", guestName, owner)
+				"To keep its name and addresses, first run `vmctl cluster remove %s --confirm-off`, which names the next steps. "+
+				"See also `vmctl ha why %[1]s`.", guestName, owner)
 		}
 		return nil, err.WithHint("See `vmctl ha why %s`.", guestName)
 	}

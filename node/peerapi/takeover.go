@@ -38,7 +38,7 @@ func (r Router) TakeOverForCommand(ctx context.Context, guestName string) (isOwn
 	guestName = r.GuestName(guestName)
 	err = g.Takeover.TakeOverIfStopped(ctx, "a command needs it")
 	switch {
-	case err == nil || r.peers.IsExpelled(owner) && !g.IsOwner(): // some commands work without an owner that was removed
+	case err == nil || (r.peers.IsRemoved(owner) && !g.IsOwner()): // some commands work without an owner that was removed
 		return g.IsOwner(), nil
 	case g.IsOwner():
 		return false, api.Errorf(api.Failed, "take %s over from node %s: %v", guestName, owner, err).WithHint("See `vmctl ha why %s`.", guestName)

@@ -16,9 +16,9 @@ func step(kind, format string, args ...any) api.NextStep {
 }
 
 // stepsForGuests says how the guests that an incident has stopped will run again.
-func stepsForGuests(s api.Status, incident api.Incident, silence time.Duration) []api.NextStep {
-	var needsOperator, needsHost bool
-	var waiting []string
+func stepsForGuests(s api.Status, incident api.Incident, host api.Member, silence time.Duration) []api.NextStep {
+	var needsOperator bool
+	var waiting, unprotected []string
 	for _, v := range s.VMs {
 		switch {
 		case v.Promote != nil && v.Promote.PeerOff == incident.Host:
@@ -27,7 +27,7 @@ func stepsForGuests(s api.Status, incident api.Incident, silence time.Duration) 
 		case hasLevel(v):
 			waiting = append(waiting, v.Name)
 		default:
-			needsHost = true
+			unprotected = append(unprotected, v.Name)
 		}
 	}
 
@@ -44,7 +44,11 @@ func stepsForGuests(s api.Status, incident api.Incident, silence time.Duration) 
 	} else if len(stuck) > 0 {
 		steps = append(steps, step(api.NextInvestigate, "`vmctl ha why %s` says why that guest does not run.", stuck[0]))
 	}
-	if needsHost {
+	switch {
+	case len(unprotected) == 0:
+	case host.Revoked:
+		steps = append(steps, step(api.NextInvestigate, "Unprotected guests stay down until you restore them; `vmctl ha why %s` says how.", unprotected[0]))
+	default:
 		steps = append(steps, step(api.NextStartOnReturn, "Unprotected guests stay down until %s returns, unless you restore their backups.", incident.Host))
 	}
 	return steps
@@ -52,6 +56,9 @@ func stepsForGuests(s api.Status, incident api.Incident, silence time.Duration) 
 
 // stepsForProtection says how the remaining guests will be protected again.
 func stepsForProtection(s api.Status, incident api.Incident, host api.Member, silence time.Duration) []api.NextStep {
+	if host.Revoked && !s.Cluster.Grown {
+		return []api.NextStep{step(api.NextReplaceHost, "Let a new host join as %s, whose former host cannot return.", host.Name)}
+	}
 	if host.Revoked {
 		return []api.NextStep{step(api.NextReplaceHost, "Replace or remove %s, which is revoked and cannot return.", host.Name)}
 	}

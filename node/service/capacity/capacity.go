@@ -136,10 +136,13 @@ func (s *Service) CheckNotDefined(spec specs.Spec) error {
 	return nil
 }
 
-// CheckNodeAcceptsGuests returns an error if this node is shutting down or in maintenance, when users
+// CheckNodeAcceptsGuests returns an error if this node is shut out, shutting down or in maintenance, when users
 // may not create or start guests on it.
 func (s *Service) CheckNodeAcceptsGuests(verb, name string) error {
 	switch record := s.Self.Record(); {
+	case s.Peers.Members.IsShutOut():
+		return api.Errorf(api.Unsafe, "%s %s: the cluster does not accept this host, which therefore runs no guest", verb, name).
+			WithHint("`vmctl alarm ls` says why, and what to do.")
 	case record.Down:
 		return api.Errorf(api.Conflict, "%s %s: node %s is being shut down", verb, name, s.Node)
 	case record.Maintenance:

@@ -43,7 +43,7 @@ func (p *Power) Autostart(ctx context.Context, bootID string) {
 		}
 		delete(owners, p.Node)
 		for node := range owners {
-			isLost := p.Peers.IsExpelled(node) || p.topology.IsOverdue(node) && !p.Peers.Info(node).Maintenance
+			isLost := p.Peers.IsRemoved(node) || (p.topology.IsOverdue(node) && !p.Peers.Info(node).Maintenance)
 			if isLost && !p.Self.IsDown() { // as in a failover, maintenance is no obstacle
 				p.autostartInPlaceOf(ctx, node)
 				p.reprotectStoppedGuestsOf(ctx, node)

@@ -30,25 +30,31 @@ import (
 // Editor changes the specs and names of guests.
 type Editor struct {
 	service.Base
-	hardware *hardware.Service
-	capacity *capacity.Service
-	devices  *devices.Service
-	topology *topology.Service
-	viewer   *status.Viewer
+	hardware  *hardware.Service
+	capacity  *capacity.Service
+	devices   *devices.Service
+	topology  *topology.Service
+	viewer    *status.Viewer
+	registrar *Registrar
 
 	devicesMu task.Mutex // held from the check that a host device is free until the change is stored
 }
 
 // NewEditor returns an Editor.
 func NewEditor(base service.Base, hardware *hardware.Service, capacity *capacity.Service, devices *devices.Service, topology *topology.Service,
-	viewer *status.Viewer,
+	viewer *status.Viewer, registrar *Registrar,
 ) *Editor {
-	return &Editor{Base: base, hardware: hardware, capacity: capacity, devices: devices, topology: topology, viewer: viewer}
+	return &Editor{Base: base, hardware: hardware, capacity: capacity, devices: devices, topology: topology, viewer: viewer, registrar: registrar}
 }
 
 // Change applies a partial spec, in YAML or JSON, to a guest. skipAdmission turns failed checks of
 // failover capacity and MAC addresses into warnings.
 func (e *Editor) Change(ctx context.Context, guestName string, specPatch []byte, skipAdmission bool) (api.VM, error) {
+	err := e.registrar.reclaimToUnlock(ctx, guestName, specPatch)
+	if err != nil {
+		return api.VM{}, err
+	}
+
 	unlock := func() {}
 	defer func() { unlock() }()
 	return e.Reconfigure(ctx, guestName, operation.Change, skipAdmission, func(g *guest.Guest) (SpecChange, error) {

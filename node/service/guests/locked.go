@@ -25,9 +25,9 @@ func removalLock(force bool) guest.Conflict {
 }
 
 // checkLockedReplicaStays refuses to reclaim a locked guest from a removed node while it may have a replica. That is its last
-// copy, which could not be promoted afterwards. Without one, the guest needs a new owner before it can be unlocked.
+// copy, which could not be promoted afterwards.
 func (r *Registrar) checkLockedReplicaStays(g *guest.Guest) error {
-	if !g.Spec().Locked || g.IsOwner() || !r.Peers.IsExpelled(g.OwnerName()) {
+	if !g.Spec().Locked || !r.HasRemovedOwner(g) {
 		return nil
 	}
 
@@ -40,23 +40,30 @@ func (r *Registrar) checkLockedReplicaStays(g *guest.Guest) error {
 			"If that replica is unusable, repeat the removal with --node %[1]s.", node, g.Name())
 }
 
+// reclaimToUnlock gives a locked guest of a removed node, which has no replica, the owner that a patch needs to unlock it.
+func (r *Registrar) reclaimToUnlock(ctx context.Context, guestName string, patch []byte) error {
+	g, err := r.Guests.Lookup(guestName)
+	if err != nil {
+		return err
+	}
+	if !g.Spec().Locked || !r.HasRemovedOwner(g) || r.nodeWithReplica(g) != "" {
+		return nil
+	}
+
+	changed, err := patchedSpec(g, g.Spec(), patch)
+	if err != nil || changed.Locked {
+		return err
+	}
+	return r.reclaim(ctx, guestName)
+}
+
 // nodeWithReplica returns the member that might promote a guest whose owner was removed, or "". Only that node knows for sure.
 func (r *Registrar) nodeWithReplica(g *guest.Guest) string {
 	now := g.State()
 	if now.PromotableCopy() && r.topology.Current().CheckPromotable(g) == nil {
 		return r.Node
 	}
-
-	placement := now.Record().Placement
-	if placement == nil || !g.HasConfiguredProtection() {
-		return ""
-	}
-	for _, node := range []string{placement.Partner, placement.Owner} { // a failover swaps their roles
-		if node != r.Node && r.Peers.IsMember(node) {
-			return node
-		}
-	}
-	return ""
+	return r.OtherNodeWithReplica(g)
 }
 
 // checkLockedDisksStay refuses a change that takes a disk from a locked guest, including that of its TPM or its UEFI variables.

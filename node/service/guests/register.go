@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -118,7 +119,8 @@ func (r *Registrar) findOrphans() (list []orphanDir, err error) {
 // isOwnerless reports whether no node is known to own a guest, or only removed nodes have had it.
 func (r *Registrar) isOwnerless(g *guest.Guest) bool {
 	now := g.State()
-	return now.Owner() == "" || r.Peers.IsExpelled(string(now.Owner())) && (!g.HasConfiguredProtection() || r.Peers.IsExpelled(r.StandbyOf(now)))
+	hasNoReplica := !g.HasConfiguredProtection() || r.Peers.IsRemoved(r.StandbyOf(now))
+	return now.Owner() == "" || (r.Peers.IsRemoved(now.OwnerName()) && hasNoReplica)
 }
 
 // isRecorded reports whether the database has a record of the guest, as it does during a removal.
@@ -178,10 +180,11 @@ func (r *Registrar) Register(ctx context.Context, nameOrUUID string, option api.
 	return v, nil
 }
 
-// canSkipOthers reports whether there is no node to consult: there is no other, or all are
+// canSkipOthers reports whether there is no node to consult: no other is left, or all are
 // unreachable and the user has confirmed that they are off. Being unreachable alone proves nothing.
 func (r *Registrar) canSkipOthers(confirmed bool) bool {
-	return !r.Peers.Any() || confirmed && len(r.Peers.Reachable()) == 0
+	isAlone := !slices.ContainsFunc(r.Peers.Names(), func(node string) bool { return !r.Peers.IsRemoved(node) })
+	return isAlone || (confirmed && len(r.Peers.Reachable()) == 0)
 }
 
 // fetchRecords gets the other nodes' guest records, which tell whether one of them runs the guest.
@@ -245,9 +248,8 @@ func (r *Registrar) lastEpoch(ctx context.Context, f orphanDir, confirmed bool) 
 	return f.label.Epoch, nil
 }
 
-// reclaim makes this node the owner of a guest that it owned before it lost its database, whatever
-// the state of the guest's files. It does nothing if the guest's owner is known or no other node is
-// reachable.
+// reclaim makes this node the owner of a guest whose owner was removed, or that it owned before it lost its database, whatever
+// the state of the guest's files. It does nothing for other guests, or if no other node can say who owns one.
 func (r *Registrar) reclaim(ctx context.Context, name string) error {
 	g, err := r.Guests.Lookup(name)
 	if err != nil {
@@ -256,9 +258,18 @@ func (r *Registrar) reclaim(ctx context.Context, name string) error {
 	if err := r.checkLockedReplicaStays(g); err != nil {
 		return err
 	}
-	if owner := g.State().Owner(); owner != "" && !r.Peers.IsExpelled(string(owner)) || len(r.Peers.Reachable()) == 0 {
+	mayBeOurs := g.State().Owner() == "" && len(r.Peers.Reachable()) > 0
+	if !mayBeOurs && !r.HasRemovedOwner(g) {
 		return nil
 	}
+	if node := r.OtherNodeWithReplica(g); !mayBeOurs && node != "" && r.Peers.SyncIfReachable(ctx, node) != nil {
+		return api.Errorf(api.Unsafe, "remove %s: node %s has its replica, does not answer, and may run it", g.Name(), node).
+			WithHint("Wait for that node. If its host is off for good, run `vmctl cluster remove %s --confirm-off`.", node)
+	}
+	if !mayBeOurs && !r.HasRemovedOwner(g) { // that node has just told of its takeover
+		return nil
+	}
+
 	defer r.capacity.LockAdmission()()
 	f := orphanDir{UnregisteredGuest: api.UnregisteredGuest{UUID: g.ID, Name: g.Name()}, known: g}
 	epoch, err := r.lastEpoch(ctx, f, false)

@@ -255,7 +255,6 @@ func (s *Service) WatchMembers(ctx context.Context) {
 	joinedAt := map[string]time.Time{}
 	memberAt := time.Now() // when this node was last a member
 	check := func() {
-		s.adoptExpulsion(ctx)
 		roster := s.Peers.Members.Roster()
 		isExpelled := roster.IsActive() && !roster.Has(s.Node)
 		problem, duration := s.registry.Health()
@@ -271,7 +270,7 @@ func (s *Service) WatchMembers(ctx context.Context) {
 			isExpelled = !isVoting && s.Leave(ctx) != nil
 		}
 		s.Alarms.RaiseOrClear(alarmExpelled, "", isExpelled,
-			"the cluster has removed this node; `vmctl cluster leave` makes it a standalone node with its unprotected guests")
+			"the cluster has removed this node, so it runs no guest. `vmctl cluster leave` makes it a standalone node, and keeps the guests' files")
 		if !roster.IsActive() {
 			clear(joinedAt)
 			return
@@ -290,19 +289,4 @@ func (s *Service) WatchMembers(ctx context.Context) {
 		s.Peers.Members.AwaitRoster(ctx)
 	}
 	task.Every(ctx, watchInterval, check)
-}
-
-// adoptExpulsion removes this node from its own roster if another node has refused it as expelled. A node that was
-// off during its removal gets no newer roster, because nobody talks to it.
-func (s *Service) adoptExpulsion(ctx context.Context) {
-	roster := s.Peers.Members.Roster()
-	if !s.Peers.Members.WasRefusedAsExpelled() || !roster.IsActive() || !roster.Has(s.Node) {
-		return
-	}
-	next := *roster
-	next.Version++
-	next.Expel(s.Node)
-	if err := s.adopter.AdoptRoster(ctx, &next); err != nil {
-		s.Log.Warn("cannot store that the cluster has removed this node", "error", err)
-	}
 }

@@ -31,7 +31,7 @@ func (s *Service) Leave(ctx context.Context) error {
 	if id == nil {
 		return api.Errorf(api.Conflict, "leave the cluster: this node is not in a cluster").WithHint("There is nothing to do.")
 	}
-	isTrusted := s.Peers.Members.IsTrusted()
+	isTrusted := s.Peers.IsTrusted()
 	if isTrusted && record.Roster.IsActive() && len(s.Peers.Reachable()) > 0 {
 		return api.Errorf(api.Conflict, "leave the cluster: the other nodes depend on this one").
 			WithHint("Run `vmctl node maintenance on` here, and then `vmctl cluster remove %s` on another node.", s.Node)
@@ -85,7 +85,7 @@ func (s *Service) awaitStartupGrace(ctx context.Context) {
 // reappear.
 func (s *Service) forgetCluster(ctx context.Context) (foreign []*guest.Guest, err error) {
 	defer s.Peers.Syncer.SuspendPeerRecordMerges()()
-	if !s.Peers.Members.IsTrusted() { // any of the guests may run elsewhere
+	if !s.Peers.IsTrusted() { // any of the guests may run elsewhere
 		foreign = s.Guests.List()
 		return foreign, s.becomeStandalone(ctx, foreign)
 	}
@@ -93,7 +93,7 @@ func (s *Service) forgetCluster(ctx context.Context) (foreign []*guest.Guest, er
 		// In a grown cluster, a guest without a lease may run elsewhere, so it counts as another node's.
 		now := g.State()
 		isLost := s.Peers.Members.IsGrown() && (!now.IsOwner() || !now.HasLease())
-		if isLost && !s.Peers.IsExpelled(s.Node) && (now.IsOwner() || g.HasConfiguredProtection() && !now.IsUnseated()) {
+		if isLost && (now.IsOwner() || g.HasConfiguredProtection() && !now.IsUnseated()) {
 			return nil, api.Errorf(api.Conflict, "leave the cluster: this node may have the only copy of %s", g.Name()).
 				WithHint("If the other nodes are lost for good, run `vmctl cluster rebuild`, remove them with `vmctl cluster remove`, "+
 					"and run `vmctl ha promote %s`. "+
@@ -207,7 +207,7 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 			WithHint("Make sure that the host is off and stays off, then give --confirm-off.")
 	}
 	if !s.Peers.Members.IsGrown() {
-		return s.removePeer(ctx, node, owned)
+		return s.removePeer(ctx, node)
 	}
 	exposed := s.exposures(node)
 	var warnings []string
@@ -237,15 +237,21 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 	s.awaitKeys(ctx, node)
 	view, err := s.afterChange(ctx)
 	view.Warnings, view.Exposed = append(view.Warnings, warnings...), exposed
-	if len(owned) > 0 {
-		view.Warnings = append(view.Warnings, fmt.Sprintf(
-			"node %s owned %s: use `vmctl ha promote` on the node of a guest's replica, or `vmctl vm rm --force` if it has none",
-			node, strings.Join(owned, ", ")))
-	}
+	view.Warnings = append(view.Warnings, s.describeStrandedGuests(node)...)
 	if len(replicated) > 0 {
 		view.Warnings = append(view.Warnings, "until they have new replicas, these guests are unprotected: "+strings.Join(replicated, ", "))
 	}
 	return view, err
+}
+
+// describeStrandedGuests says how to recover each guest that a removed node still owns.
+func (s *Service) describeStrandedGuests(node string) (texts []string) {
+	for _, g := range s.Guests.List() {
+		if g.OwnerName() == node {
+			texts = append(texts, fmt.Sprintf("node %s owned %s. %s", node, g.Name(), s.AdviseRecovery(g)))
+		}
+	}
+	return texts
 }
 
 // etcdSettleTimeout is how long a removal waits for etcd's members to be added or promoted.

@@ -18,8 +18,8 @@ import (
 
 // This file gives the name of a node to a new host.
 
-// removePeer shuts out the host of a pair's other node, which owns the named guests.
-func (s *Service) removePeer(ctx context.Context, node string, owned []string) (api.Cluster, error) {
+// removePeer shuts out the host of a pair's other node.
+func (s *Service) removePeer(ctx context.Context, node string) (api.Cluster, error) {
 	if err := s.Peers.Members.ShutOutPeer(node); err != nil {
 		return api.Cluster{}, err
 	}
@@ -29,9 +29,7 @@ func (s *Service) removePeer(ctx context.Context, node string, owned []string) (
 	view, err := s.reporter.Cluster(ctx)
 	view.Exposed = s.exposures(node)
 	view.Warnings = append(view.Warnings, fmt.Sprintf("node %s is listed as unreachable until a new host joins under that name", node))
-	if len(owned) > 0 {
-		view.Warnings = append(view.Warnings, fmt.Sprintf("node %s owned %s: use `vmctl ha promote` before the new host joins", node, strings.Join(owned, ", ")))
-	}
+	view.Warnings = append(view.Warnings, s.describeStrandedGuests(node)...)
 	return view, err
 }
 

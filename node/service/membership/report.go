@@ -90,8 +90,8 @@ func (r *Reporter) Cluster(ctx context.Context) (api.Cluster, error) {
 				}
 			}
 		} else {
-			if r.describeSelf(&member); r.Peers.IsExpelled(r.Node) || r.Peers.Members.WasRefusedAsExpelled() ||
-				r.Peers.Members.Gate().Standing().IsFinal() {
+			r.describeSelf(&member)
+			if r.Peers.Members.IsShutOut() {
 				member.State = api.MemberRemoved
 			}
 		}

@@ -2,6 +2,7 @@ package membership
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -24,40 +25,75 @@ const (
 	confirmationGrace = 10 * time.Second
 )
 
-// leasesIfTrusted withholds every lease from a host that may be a copy, so that it starts no guest.
+// leasesIfTrusted withholds every lease from a host that is shut out or may be a copy, so that it starts no guest.
 type leasesIfTrusted struct {
 	lease.GuestActionHandler
-	members *cluster.Members
+	peers *cluster.Peers
 }
 
 // GuestActions returns the receiver of the lease core's decisions about guests.
 func (s *Service) GuestActions() lease.GuestActionHandler {
-	return leasesIfTrusted{s.Guests, s.Peers.Members}
+	return leasesIfTrusted{s.Guests, s.Peers}
 }
 
 func (l leasesIfTrusted) RenewLease(renewal ha.RenewLease) {
-	if l.members.IsTrusted() {
+	if l.peers.IsTrusted() {
 		l.GuestActionHandler.RenewLease(renewal)
 	}
 }
 
-// MayFence reports whether this node may power off its peer.
-func (s *Service) MayFence() bool { return s.Peers.Members.IsTrusted() }
+// TakeOver brings the first lease of an epoch.
+func (l leasesIfTrusted) TakeOver(failover ha.TakeOver) {
+	if l.peers.IsTrusted() {
+		l.GuestActionHandler.TakeOver(failover)
+	}
+}
 
-// WatchStanding keeps guests off a host that is a copy or was replaced, has a moved one confirmed, and raises the alarm about
-// both, until ctx is done.
+// MayFence reports whether this node may power off its peer.
+func (s *Service) MayFence() bool { return s.Peers.IsTrusted() }
+
+// WatchStanding keeps guests off a host that is shut out, has a moved one confirmed, and raises the alarm about both, until ctx is done.
 func (s *Service) WatchStanding(ctx context.Context) {
-	gate := s.Peers.Members.Gate()
-	defer task.Start(ctx, gate.Run)()
+	members := s.Peers.Members
+	defer task.Start(ctx, members.Gate().Run)()
 	defer task.Start(ctx, s.callWhileInDoubt)()
-	task.Every(ctx, watchInterval, func() {
-		standing := gate.Standing()
-		if standing.IsFinal() {
-			s.stopGuests()
+	defer task.Start(ctx, s.askWitnessWhileAlone)()
+
+	ticker := time.NewTicker(watchInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ticker.C:
+		case <-members.Refused():
+		case <-ctx.Done():
+			return
 		}
-		text := s.describeRefusals(standing)
+
+		if members.IsShutOut() {
+			s.stopGuests()
+			s.storeShutOut(ctx)
+		}
+		text := s.describeRefusals(members.Gate().Standing())
 		s.Alarms.RaiseOrClear(alarmRefused, "", text != "", text)
-	})
+	}
+}
+
+// storeShutOut makes a refusal outlast a boot, after which this host may reach nobody. A node that was off during its removal
+// gets no newer roster, so it removes itself from its own.
+func (s *Service) storeShutOut(ctx context.Context) {
+	members := s.Peers.Members
+	err := members.Gate().Flush()
+
+	roster := members.Roster()
+	if members.IsSelfExpelled() && roster.IsActive() && roster.Has(s.Node) {
+		next := *roster
+		next.Version++
+		next.Expel(s.Node)
+		err = errors.Join(err, s.adopter.AdoptRoster(ctx, &next))
+	}
+	if err != nil && ctx.Err() == nil {
+		s.Journal.RecordThrottled(events.Warning, alarmRefused, "", "cannot store that the cluster refuses this host: "+err.Error())
+	}
 }
 
 func (s *Service) stopGuests() {
@@ -119,6 +155,8 @@ func (s *Service) describeRefusals(own lineage.Standing) string {
 		return "this host is a clone of node " + s.Node + ", or was restored from an older copy of its state directory" + wayBack
 	case own == lineage.Replaced:
 		return "this host was removed or replaced as node " + s.Node + ", or revoked" + wayBack
+	case s.Peers.Members.IsRefusedByWitness():
+		return s.describeWitnessRefusal()
 	case own == lineage.Moved && s.Peers.Presence.Uptime() > confirmationGrace:
 		return "this node's state directory was copied or is in another machine, so it may be a clone. " +
 			"The node does not vote and runs no guest until all other nodes and the witness have confirmed that no later copy has run"

@@ -53,7 +53,8 @@ func (t *ThirdVotes) Run(ctx context.Context) {
 	t.Peers.Members.AwaitRoster(ctx)
 	defer task.Start(ctx, t.sweepVoters)()
 	task.Every(ctx, watchInterval, func() {
-		if !t.Peers.Members.IsGrown() {
+		roster := t.Peers.Members.Roster() // once, because this node may leave the cluster at any time
+		if !roster.IsActive() {
 			return
 		}
 		pairs, _ := t.core.Pairs(ctx)
@@ -62,7 +63,7 @@ func (t *ThirdVotes) Run(ctx context.Context) {
 			if ended += pair.EndedSeats; t.Peers.Members.IsExpelled(pair.Partner) {
 				_ = t.core.DropPair(ctx, pair.Partner) // repeated in the next round
 			} else if len(pair.Guests) > 0 {
-				t.noteWitness(pair.LeaseCoreStatus)
+				t.noteWitness(roster, pair.LeaseCoreStatus)
 				_ = t.Configure(ctx, pair.Partner) // the lease core raises an alarm if it cannot store
 			}
 		}
@@ -73,8 +74,8 @@ func (t *ThirdVotes) Run(ctx context.Context) {
 // EndedSeats returns how many lease records of former seats and removed guests this node still has.
 func (t *ThirdVotes) EndedSeats() int { return int(t.endedSeats.Load()) }
 
-func (t *ThirdVotes) noteWitness(pair ha.LeaseCoreStatus) {
-	if voter, _ := vote.Voter(pair.Cluster.Witness); voter == t.Peers.Members.Roster().Witness && lease.IsVoterReachable(pair, pair.WitnessLastSeen) {
+func (t *ThirdVotes) noteWitness(roster *records.Roster, pair ha.LeaseCoreStatus) {
+	if voter, _ := vote.Voter(pair.Cluster.Witness); voter == roster.Witness && lease.IsVoterReachable(pair, pair.WitnessLastSeen) {
 		t.witnessSeen.Store(time.Now())
 	}
 }
@@ -116,6 +117,7 @@ func (t *ThirdVotes) Configure(ctx context.Context, partner string) error {
 type voterSituation struct {
 	pair             string // both names, sorted
 	isPartnerPresent bool
+	isPartnerRemoved bool
 	usable           []string // nodes, and the witness's ID, that answer and are in service
 	tolerated        []string // those that have only just stopped answering
 	existing         []string
@@ -130,6 +132,7 @@ func (t *ThirdVotes) situation(roster *records.Roster, partner string) voterSitu
 		isPartnerPresent: time.Since(t.Peers.LastSeen(partner)) < partnerFreshness, witness: roster.Witness,
 		installations: roster.Installations, isWitnessShared: t.hostsWitness(t.Node, roster) || t.hostsWitness(partner, roster),
 	}
+	s.isPartnerRemoved = t.Peers.IsRemoved(partner)
 	patience := voterPatience
 	if t.Node > partner { // the partner acts first, if it has lost the voter too
 		patience *= 2
@@ -164,7 +167,7 @@ func (t *ThirdVotes) hostsWitness(node string, roster *records.Roster) bool {
 }
 
 // choose returns the pair's third vote, given its current one. A pair keeps a voter that works. While
-// the partner is silent it keeps any voter, because that one must decide where the partner's guests run.
+// the partner is silent it keeps any voter, because that one must decide where the partner's guests run, unless both were removed.
 func (s voterSituation) choose(current ha.NodeID) ha.NodeID {
 	voter, _ := vote.Voter(current)
 	if _, isGrown := vote.Voter(current); isGrown && current != s.idOf(voter) { // an earlier host of that name
@@ -173,7 +176,8 @@ func (s voterSituation) choose(current ha.NodeID) ha.NodeID {
 	if s.isWitnessShared && voter == s.witness && slices.ContainsFunc(s.usable, func(other string) bool { return other != voter }) {
 		voter = "" // one failure would take two votes
 	}
-	if current != "" && (!s.isPartnerPresent || slices.Contains(s.usable, voter) || slices.Contains(s.tolerated, voter)) {
+	isAwaited := !s.isPartnerPresent && (!s.isPartnerRemoved || slices.Contains(s.existing, voter))
+	if current != "" && (isAwaited || slices.Contains(s.usable, voter) || slices.Contains(s.tolerated, voter)) {
 		return current
 	}
 	candidates := s.usable

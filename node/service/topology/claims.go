@@ -8,6 +8,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"vmctl/ha/placement"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/guest"
@@ -42,6 +43,9 @@ func (t *grown) ClaimNewGuest(ctx context.Context, n NewGuest) (_ specs.Spec, re
 }
 
 func (t *grown) ClaimOrphan(ctx context.Context, spec specs.Spec) (release func(), _ error) {
+	if !slices.Contains(t.Peers.Names(), spec.Protection.ReplicaOn) { // it names this node, or one that was removed
+		spec.Protection.ReplicaOn = ""
+	}
 	return t.claimGuest(ctx, "register", spec, true)
 }
 
@@ -67,7 +71,7 @@ func (t *grown) claimGuest(ctx context.Context, verb string, spec specs.Spec, fo
 				return e, api.Errorf(api.Conflict, "a guest with that UUID already exists: %s on node %s", e.Name, e.Owner)
 			}
 			r := placementRequest{spec: spec, only: spec.Protection.ReplicaOn, force: force || spec.Protection.Level == specs.ProtectNone}
-			choice, err := t.choosePartner(r, all)
+			choice, err := t.chooseFirstPartner(r, all)
 			claim = records.Placement{Seat: max(newest, all[spec.UUID].Seat) + 1, Owner: t.Node, Partner: choice.Host, Reason: choice.Reason}
 			entry := registry.Entry{Name: spec.Name, Seat: claim.Seat, Owner: t.Node, Partner: claim.Partner, Epoch: former + 1}
 			return entry, cmp.Or(t.checkNameFree(all, spec.UUID, spec.Name), err)
@@ -84,6 +88,16 @@ func (t *grown) claimGuest(ctx context.Context, verb string, spec specs.Spec, fo
 			t.releaseEntry(context.WithoutCancel(ctx), spec.UUID)
 		}
 	}, nil
+}
+
+// chooseFirstPartner is like choosePartner, but also serves the last host of a cluster. A seat needs two names, so its guests begin
+// like those that have lost their partner, and get another one in the same way.
+func (t *grown) chooseFirstPartner(r placementRequest, reserved map[string]registry.Entry) (placement.Choice, error) {
+	roster := t.Peers.Members.Roster()
+	if !roster.IsActive() || len(roster.Members) > 1 || len(roster.Expelled) == 0 || r.only != "" {
+		return t.choosePartner(r, reserved)
+	}
+	return placement.Choice{Host: roster.Expelled[len(roster.Expelled)-1], Reason: "no other host is left"}, nil
 }
 
 // isReserved reports whether an entry belongs to a guest that exists or is being created.

@@ -174,10 +174,12 @@ func (s *Service) AddToLeaseCore(ctx context.Context, g *guest.Guest, epoch uint
 	record := ha.GuestRecord{Guest: ha.GuestID(g.ID), Level: ha.ProtectionLevel(g.Spec().Protection.Level), Epoch: epoch}
 	placed, isClaimed := s.Peers.Claim(g.ID)
 	if !isClaimed {
-		return s.core.SubmitAndWait(ctx, func(id uint64) ha.Event { return ha.AddGuest{ID: id, Record: record} })
+		isAlone := s.Peers.IsRemoved(s.Peers.PartnerOf(g.ID))
+		return s.core.SubmitAndWait(ctx, func(id uint64) ha.Event { return ha.AddGuest{ID: id, Record: record, PeerIsRemoved: isAlone} })
 	}
 	record.Guest = seat.ID{UUID: g.ID, Number: placed.Seat}.Guest()
-	if err := cmp.Or(s.grown.thirdVotes.Configure(ctx, placed.Partner), s.core.AddSeat(ctx, placed.Partner, record)); err != nil {
+	request := ha.AddGuest{Record: record, PeerIsRemoved: s.Peers.IsRemoved(placed.Partner)}
+	if err := cmp.Or(s.grown.thirdVotes.Configure(ctx, placed.Partner), s.core.AddSeat(ctx, placed.Partner, request)); err != nil {
 		return err
 	}
 	if err := g.Seat.RecordSeat(placed.Reason); err != nil {

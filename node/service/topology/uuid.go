@@ -77,9 +77,10 @@ func (s *Service) isUUIDFree(ctx context.Context, uuid string) (free bool, err e
 		return false, err
 	}
 	free = true
+	isAlone := !s.Peers.Members.IsGrown() && s.Peers.IsRemoved(s.Peers.PartnerOf(uuid)) // nobody is left to undo a removal
 	err = s.core.WithLeaseStateMachine(ctx, func(core *ha.LeaseCore) {
 		for _, g := range core.Status().Guests { // a removed guest is listed until the other voters know
-			free = free && string(g.Guest) != uuid
+			free = free && (string(g.Guest) != uuid || (g.Gone && isAlone))
 		}
 	})
 	return free, err

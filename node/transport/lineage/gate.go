@@ -177,6 +177,12 @@ func (g *Gate) changeStanding(to Standing) {
 	}
 }
 
+// Flush stores a changed standing now. Run would do so within a second.
+func (g *Gate) Flush() error {
+	_, err := g.flush(false)
+	return err
+}
+
 // dismiss ends the connections of a remote end.
 func (g *Gate) dismiss(key [2]string) {
 	if a := g.admissions[key]; a != nil {

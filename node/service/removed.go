@@ -1,0 +1,44 @@
+package service
+
+import (
+	"fmt"
+
+	"vmctl/node/guest"
+)
+
+// HasRemovedOwner reports whether a guest belongs to another node, whose host was removed.
+func (b *Base) HasRemovedOwner(g *guest.Guest) bool {
+	return !g.IsOwner() && b.Peers.IsRemoved(g.OwnerName())
+}
+
+// OtherNodeWithReplica returns the other member that might promote a guest whose owner was removed, or "". Only that node knows for sure.
+func (b *Base) OtherNodeWithReplica(g *guest.Guest) string {
+	placement := g.State().Record().Placement
+	if placement == nil || !g.HasConfiguredProtection() {
+		return ""
+	}
+	for _, node := range []string{placement.Partner, placement.Owner} { // a failover swaps their roles
+		if node != b.Node && b.Peers.IsMember(node) && !b.Peers.IsRemoved(node) {
+			return node
+		}
+	}
+	return ""
+}
+
+// AdviseRecovery names the commands that bring back a guest whose owner was removed.
+func (b *Base) AdviseRecovery(g *guest.Guest) string {
+	name := g.Name()
+	now := g.State()
+	if now.PromotableCopy() && !now.IsUnseated() {
+		return fmt.Sprintf("`%s` recovers it from its replica.", PromoteCommandLine(name))
+	}
+	if node := b.OtherNodeWithReplica(g); node != "" {
+		return fmt.Sprintf("`vmctl --node %s ha promote %s --confirm-peer-off` recovers it from its replica.", node, name)
+	}
+
+	removal := fmt.Sprintf("`vmctl vm rm %s --force`", name)
+	if g.Spec().Locked {
+		removal = fmt.Sprintf("`vmctl vm set %s --locked=false` and %s", name, removal)
+	}
+	return fmt.Sprintf("It has no replica. Remove it with %s. If it has a backup, `vmctl backup restore %s` then restores it.", removal, name)
+}
