@@ -217,6 +217,8 @@ type ReplicaRecoveryPoint struct {
 	Bytes int64     `msgpack:"bytes"` // space used to retain this state
 	// Unflushed is set if the host crashed or lost power while the disks were being written.
 	Unflushed bool `msgpack:"unflushed,omitempty"`
+	// Damage says why the replica cannot be promoted at all, until it is rebuilt.
+	Damage string `msgpack:"damage,omitempty"`
 }
 
 // DivergedDisks are a guest's disks as this node last wrote them before a failover. They may hold

@@ -98,6 +98,9 @@ func (h *Service) serveReplicaCheck(ctx context.Context, conn *wire.Conn, hello 
 		if problem := s.probeImages(ctx, true); problem != "" {
 			return nil, refuse(model.Conflict, "%s", problem)
 		}
+		if damage := s.CheckReplicaIntact(ctx); damage != nil {
+			return nil, refuse(model.Conflict, "it is damaged: %v", damage)
+		}
 		if err := s.Shared.Probe(ctx); err != nil {
 			return nil, refuse(model.Conflict, "%v", err)
 		}

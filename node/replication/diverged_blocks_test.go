@@ -30,6 +30,7 @@ func newDivergedOwner(t *testing.T, unreplicated bool) *testSecondary {
 	if !unreplicated {
 		must(t, os.WriteFile(filepath.Join(s.divergedDir(3), inSyncMarker), nil, 0o600))
 	}
+	must(t, undo.RemoveStamp(s.replicaDisk("d1"))) // the write below stands for replication's own
 	replica, err := undo.Open(s.replicaDisk("d1"), 16*kib)
 	must(t, err)
 	options := undo.DivergedBlockLogOptions{Path: s.Diverged.blockLog(s.local(), "d1"), OnLogFailure: func(why error) error { return why }}

@@ -141,7 +141,7 @@ func TestCaptureWaitsForALaterCheckpoint(t *testing.T) {
 }
 
 func TestNoFastClaimBeforeTheReplicaIsDurable(t *testing.T) {
-	s, _ := newRestartReplica(t)
+	s, _ := newCompleteReplica(t)
 	s.test.Peers.SeenAt = time.Now()
 	if !s.PrepareFastClaim() {
 		t.Error("a guest without fast failover delays the others")

@@ -125,6 +125,9 @@ func (s *partnerClient) SendStoppedSpec(ctx context.Context) error {
 func (s *partnerClient) IsReplicaInDoubt() bool {
 	info := s.host.Peers.Info(s.ReplicaNode())
 	point := info.Fallbacks[s.guest.ID]
+	if point.Damage != "" {
+		return true
+	}
 	isComplete := point.To == model.FallbackCheckpoint || point.To == model.FallbackDisks && !point.Unflushed
 	return !isComplete && info.MissingPrerequisites[s.guest.ID] == "" && len(s.guest.Spec().LocalDisks()) > 0
 }

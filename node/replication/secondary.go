@@ -48,7 +48,8 @@ type Secondary struct {
 	ages      ageEstimator
 	seeding   seedActivity
 
-	wasClosedForEdit bool // see closeIfEdited; guarded by replicaMu
+	wasClosedForEdit bool                  // see closeIfEdited; guarded by replicaMu
+	damage           atomic.Pointer[error] // see knownDamage; changed under replicaMu
 
 	kernelSilent   chan struct{} // signals that a fast failover waits for a sync of the replica; capacity 1
 	storageFailure atomic.Value  // a string that says how the replica's storage has failed; unset or "" if it works
@@ -106,6 +107,7 @@ func (s *Secondary) holdReplica(ctx context.Context) {
 	}
 	defer task.Start(ctx, s.watchPrerequisites)()
 	defer task.Start(ctx, s.watchStorage)()
+	defer task.Start(ctx, s.watchStoppedReplica)()
 	defer task.Start(ctx, s.Standby.maintain)()
 	ticker := time.NewTicker(replicaPollInterval)
 	defer ticker.Stop()
@@ -121,7 +123,8 @@ func (s *Secondary) holdReplica(ctx context.Context) {
 	}
 	var last lastCheckpoint
 	for isKernelSilent := false; ; {
-		s.closeIfImageLost()
+		s.closeIfDamaged(ctx)
+		s.replaceDamagedMemory(ctx)
 		s.closeIfEdited(ctx)
 		s.discardAbandonedDisk()
 		s.releaseEndedSeat()
@@ -193,44 +196,67 @@ func (s *Secondary) openLocked(ctx context.Context) (*checkpoint.Replica, error)
 	if unmounted := s.unmountedDisk(); unmounted != "" {
 		return nil, fmt.Errorf("open the replica: %w: %s", vm.ErrMissingPrerequisite, unmounted)
 	}
-	if lost := s.lostImages(); len(lost) > 0 {
-		return nil, fmt.Errorf("open the replica: %s was deleted or replaced", lost[0])
+	if damage := s.findDamage(ctx); damage != nil {
+		s.setDamage(damage)
+		return nil, fmt.Errorf("the replica is damaged: %w", damage)
 	}
-	config := checkpoint.ReplicaConfig{
-		UUID: s.guest.ID, Epoch: local.Prepared, Dir: s.replicaDir(), RAMDir: s.host.RAMDir,
-		MaxRAM:      func() int64 { return int64(s.guest.Spec().MemoryFileSize()) },
-		SpareMemory: func() int64 { return s.host.Guests.SpareBytesForReplicaRAM(s.guest) },
-		BootID:      s.guest.Boot.ID(), Log: s.guest.Log,
-		OwnerSilentSince: func() time.Time { return s.host.Peers.UnreachableSince(s.partner()) }, OwnerLastSeen: s.partnerLastSeen,
-		OnEvent: s.warn, Ledger: s.guest.Ledger(), DivergedBlockLog: s.Diverged.retention(local),
-		UnreservedMemory: func() int64 { return s.host.Guests.UnreservedBytes(s.guest) },
-		SpendMemory:      func(bytes int64) { s.host.Guests.SpendSpareBytes(bytes) },
-	}
-	for i, d := range local.Disks {
-		image := checkpoint.DiskImage{Name: d.Name, Path: s.replicaDisk(d.Name), Size: d.Size, UndoBase: s.undoBase(d.Name)}
+	config := s.replicaConfig(local)
+	for _, image := range config.Disks {
 		if local.DisksBeforeGrowth != nil && disk.IsThinVolume(image.Path) {
-			if err := disk.GrowThinVolume(ctx, image.Path, d.Size); err != nil {
+			if err := disk.GrowThinVolume(ctx, image.Path, image.Size); err != nil {
 				return nil, fmt.Errorf("open the replica: %w", err)
 			}
 		}
-		if local.DisksBeforeGrowth != nil {
-			image.PreviousSize = local.DisksBeforeGrowth[i].Size
-		}
-		config.Disks = append(config.Disks, image)
 	}
 	if err := os.MkdirAll(s.guest.Layout.DisksDir(), 0o700); err != nil { // may not exist if all disks are relocated
 		return nil, fmt.Errorf("open the replica: %w", err)
 	}
 	rep, err := checkpoint.OpenReplica(ctx, config)
+	if isDamage(err) {
+		s.setDamage(err)
+	}
 	if err != nil {
 		return nil, err
 	}
 	if err := errors.Join(s.Diverged.checkRetention(local, rep), s.markSwitchoverDisksConsistent(local, rep), s.recordOpenedImages(local)); err != nil {
 		return nil, errors.Join(err, rep.Close())
 	}
+	s.setDamage(nil)
 	s.guest.SetReplica(rep)
 	s.finishGrowth()
 	return rep, nil
+}
+
+// imageConfig returns the part of replicaConfig that describes the images.
+func (s *Secondary) imageConfig(local records.LocalState) checkpoint.ReplicaConfig {
+	config := checkpoint.ReplicaConfig{
+		Dir: s.replicaDir(), BootID: s.guest.Boot.ID(), BootTime: time.Now().Add(-s.guest.Boot.Uptime()),
+		WatchesImages: local.Epoch == 0, // otherwise a promotion has begun, and the guest may have written to them
+	}
+	for i, d := range local.Disks {
+		image := checkpoint.DiskImage{Name: d.Name, Path: s.replicaDisk(d.Name), Size: d.Size, UndoBase: s.undoBase(d.Name)}
+		if local.DisksBeforeGrowth != nil {
+			image.PreviousSize = local.DisksBeforeGrowth[i].Size
+		}
+		config.Disks = append(config.Disks, image)
+	}
+	return config
+}
+
+func (s *Secondary) replicaConfig(local records.LocalState) checkpoint.ReplicaConfig {
+	config := s.imageConfig(local)
+	config.UUID, config.Epoch, config.RAMDir = s.guest.ID, local.Prepared, s.host.RAMDir
+	config.Log, config.OnEvent = s.guest.Log, s.warn
+	config.Ledger, config.DivergedBlockLog = s.guest.Ledger(), s.Diverged.retention(local)
+
+	config.OwnerSilentSince = func() time.Time { return s.host.Peers.UnreachableSince(s.partner()) }
+	config.OwnerLastSeen = s.partnerLastSeen
+
+	config.MaxRAM = func() int64 { return int64(s.guest.Spec().MemoryFileSize()) }
+	config.SpareMemory = func() int64 { return s.host.Guests.SpareBytesForReplicaRAM(s.guest) }
+	config.UnreservedMemory = func() int64 { return s.host.Guests.UnreservedBytes(s.guest) }
+	config.SpendMemory = func(bytes int64) { s.host.Guests.SpendSpareBytes(bytes) }
+	return config
 }
 
 // warn logs a warning event for the guest.

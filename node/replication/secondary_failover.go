@@ -56,6 +56,9 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 	if hasOwnDisks(s.guest.State().LocalState(), failover.Epoch) {
 		return s.takeBack(ctx, failover, mode)
 	}
+	if err := s.refuseDamagedPromotion(ctx); err != nil {
+		return nil, err
+	}
 	s.DropMemory()
 	s.guest.Ledger().PromoteReplica()
 	defer func(was *records.DivergedBlockLog) {

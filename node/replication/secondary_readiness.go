@@ -47,13 +47,15 @@ func (s *Secondary) refreshRecoveryPoint(ctx context.Context) {
 	current := s.guest.State()
 	if current.Replica() != nil {
 		fallback = computeRecoveryPoint(ctx, current.Record(), current.Replica())
+	} else if damage := s.knownDamage(); damage != nil && current.LocalState().Prepared != 0 {
+		fallback = records.ReplicaRecoveryPoint{To: model.FallbackNothing, Damage: events.JoinLines(damage.Error())}
 	}
 	previous := current.ReplicaRecoveryPoint()
 	if fallback == previous {
 		return
 	}
 	s.guest.SetReplicaRecoveryPoint(fallback)
-	if fallback.To != previous.To || fallback.To == model.FallbackDisks && !fallback.Time.Equal(previous.Time) {
+	if fallback.To != previous.To || fallback.Damage != previous.Damage || (fallback.To == model.FallbackDisks && !fallback.Time.Equal(previous.Time)) {
 		s.host.Peers.TriggerSync()
 	}
 }
@@ -174,9 +176,11 @@ func (s *Secondary) candidate(ctx context.Context) ha.StandbyReplicaReport {
 		// There is no checkpoint, because the protection level is restart, the replica is new, or a
 		// reboot of this host erased the memory image. A failover would boot the guest from the
 		// replica's disks. The owner tracks whether those are in sync, so only check here that they
-		// exist and, after a reboot, that they are consistent.
+		// have a consistent state, which after a reboot must be the current one.
+		content := now.Replica().DiskConsistency()
+		hasState := len(now.LocalState().Disks) == 0 || content.Consistent || (content.HasPreResyncContent && !rebooted)
 		candidate.Epoch = now.LocalState().Prepared
-		candidate.Ready = candidate.Epoch != 0 && (!rebooted || len(now.LocalState().Disks) == 0 || now.Replica().DiskConsistency().Consistent)
+		candidate.Ready = candidate.Epoch != 0 && hasState
 		return candidate
 	}
 	if content := now.Replica().DiskConsistency(); !status.HasMemory && now.Record().OwnProtection().ResumesOnFailover() {

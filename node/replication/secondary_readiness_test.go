@@ -61,7 +61,7 @@ func newRestartReplica(t *testing.T) (*testSecondary, *checkpoint.Replica) {
 }
 
 func TestNoClaimBeforeTheReplicaIsDurable(t *testing.T) {
-	s, rep := newRestartReplica(t)
+	s, rep := newCompleteReplica(t)
 	type moment struct{ ready, synced bool }
 	poll := func(lastSeen time.Time) (reports []moment) {
 		s.test.Peers.SeenAt = lastSeen

@@ -30,7 +30,12 @@ import (
 // That is safe because the owner marks the replica outdated before it opens a stream. A request
 // that only enlarges the disks (Grow) comes without that mark, so it never causes a rebuild.
 func (s *Secondary) reconcile(ctx context.Context, request records.OpenReplicaRequest) (replica *checkpoint.Replica, err error) {
+	damage := s.examineLocked(ctx)
 	switch local := s.guest.State().LocalState(); {
+	case damage != nil && request.Grow:
+		return nil, refuse(model.Conflict, "the replica is damaged: %v", damage)
+	case damage != nil:
+		return s.rebuildDamaged(ctx, request)
 	case (local.Seat != request.Seat || local.Seed) && request.Grow:
 		return nil, refuse(model.Conflict, "this node has no replica yet")
 	case local.Seat != request.Seat && local.HasDisks(): // the owner's ledger has tracked another node's copy meanwhile
@@ -41,9 +46,7 @@ func (s *Secondary) reconcile(ctx context.Context, request records.OpenReplicaRe
 		return s.rebuild(ctx, request)
 	case local.Seed != request.Seed: // a rebuild keeps the images and their ledger
 		return s.rebuild(ctx, request)
-	case request.Grow && len(s.lostImages()) > 0:
-		return nil, refuse(model.Conflict, "a file of the replica was deleted or replaced")
-	case len(s.detachedUserFiles(request))+len(s.lostImages()) > 0 && !request.Grow:
+	case len(s.detachedUserFiles(request)) > 0 && !request.Grow:
 		return s.rebuild(ctx, request)
 	case local.Prepared == request.Epoch && slices.Equal(local.Disks, request.Disks):
 		replica, err = s.rejoin(ctx, local, request)
@@ -57,11 +60,7 @@ func (s *Secondary) reconcile(ctx context.Context, request records.OpenReplicaRe
 	if request.Grow || !checkpoint.IsReplicaDamaged(err) {
 		return replica, err
 	}
-	s.warn("replica-rebuilt", fmt.Sprintf("rebuilding the replica of %s, because it cannot be opened: %s", s.guest.Name(), events.JoinLines(err.Error())))
-	if err := s.guest.Ledger().Invalidate("the replica was damaged"); err != nil {
-		return nil, err
-	}
-	return s.rebuild(ctx, request)
+	return s.rebuildDamaged(ctx, request)
 }
 
 // beginImageChanges closes the replica, and tells the ledger that vmctl is about to change its images.
@@ -153,6 +152,7 @@ func (s *Secondary) rebuild(ctx context.Context, request records.OpenReplicaRequ
 			return nil, err
 		}
 	}
+	s.setDamage(nil)
 	return s.openLocked(ctx)
 }
 
@@ -297,21 +297,6 @@ func (s *Secondary) lostImages() (lost []string) {
 	}
 	slices.Sort(lost)
 	return slices.Compact(lost)
-}
-
-// closeIfImageLost ends the streams of a replica that has lost a file, so that the owner marks
-// it outdated and has it rebuilt. Until then nothing is deleted: the user may put the file back.
-func (s *Secondary) closeIfImageLost() {
-	if s.guest.State().Replica() == nil || !s.replicaMu.TryLock() {
-		return
-	}
-	defer s.replicaMu.Unlock()
-	if lost := s.lostImages(); len(lost) > 0 {
-		s.closeLocked()
-		text := fmt.Sprintf("the replica of %s has to be rebuilt, because %s was deleted or replaced; that file was one of its disks",
-			s.guest.Name(), lost[0])
-		s.warn("replica-rebuilt", text)
-	}
 }
 
 // releaseLost prepares the rebuild of a replica whose image file was deleted or replaced. The
@@ -473,8 +458,11 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	if err := s.retainBeforeAlteration(request); err != nil {
 		return nil, err
 	}
-	if request.InSync {
-		return s.reconcileInSync(ctx, request)
+	if !request.InSync {
+		return s.reconcile(ctx, request)
 	}
-	return s.reconcile(ctx, request)
+	if damage := s.examineLocked(ctx); damage != nil {
+		return nil, refuse(model.Conflict, "the replica is damaged: %v", damage)
+	}
+	return s.reconcileInSync(ctx, request)
 }

@@ -133,7 +133,7 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if s.closeIfImageLost(); s.guest.State().Replica() != first {
+			if s.closeIfDamaged(t.Context()); s.guest.State().Replica() != first {
 				t.Fatal("an intact replica was closed")
 			}
 			if err = os.Remove(path); err == nil && other != nil {
@@ -142,7 +142,7 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if s.closeIfImageLost(); s.candidate(t.Context()).Ready || s.guest.State().Replica() != nil {
+			if s.closeIfDamaged(t.Context()); s.candidate(t.Context()).Ready || s.guest.State().Replica() != nil {
 				t.Error("a replica without its disk stays open")
 			}
 			if _, err := s.open(t.Context()); err == nil {

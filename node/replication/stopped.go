@@ -47,7 +47,7 @@ func (s *Secondary) closeIfEdited(ctx context.Context) {
 		return
 	}
 	defer s.replicaMu.Unlock()
-	edited, _ := hasEditedImages(ctx, s.guest) // closeIfImageLost reports a missing image
+	edited, _ := hasEditedImages(ctx, s.guest) // closeIfDamaged reports a missing image
 	if edited && !s.wasClosedForEdit {         // only once, because the resync opens it again
 		s.closeLocked()
 		s.warn("replica-rebuilt", fmt.Sprintf("the replica of %s has to be resynced, because one of its images was modified", s.guest.Name()))
@@ -88,8 +88,8 @@ func (s *Secondary) syncCompleteReplica(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if lost := s.lostImages(); len(lost) > 0 {
-		return fmt.Errorf("%s, a disk of the replica, was deleted or replaced", lost[0])
+	if damage := s.examineLocked(ctx); damage != nil {
+		return fmt.Errorf("the replica is damaged: %w", damage)
 	}
 	if err := rep.SyncDisks(); err != nil {
 		return fmt.Errorf("make the replica durable: %w", err)

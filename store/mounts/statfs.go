@@ -20,6 +20,20 @@ func (f FileSystem) IsTmpfs() bool { return f.Type == unix.TMPFS_MAGIC }
 // IsNFS reports whether the file system is an NFS mount.
 func (f FileSystem) IsNFS() bool { return f.Type == unix.NFS_SUPER_MAGIC }
 
+// Magic numbers that package unix lacks.
+const zfsMagic, bcachefsMagic = 0x2fc12fc1, 0xca451a4e
+
+// IsLocal reports whether the file system is known to be this kernel's alone, so that a file's times change with each write,
+// and not when a server gets it.
+func (f FileSystem) IsLocal() bool {
+	switch uint32(f.Type) {
+	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.F2FS_SUPER_MAGIC, unix.TMPFS_MAGIC, unix.OVERLAYFS_SUPER_MAGIC,
+		zfsMagic, bcachefsMagic:
+		return true
+	}
+	return false
+}
+
 // Statfs describes the file system that holds path. An error is the bare errno, without the path.
 func Statfs(path string) (FileSystem, error) {
 	var stat unix.Statfs_t

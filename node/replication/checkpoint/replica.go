@@ -1,7 +1,6 @@
 package checkpoint
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -46,6 +45,10 @@ type ReplicaConfig struct {
 	MaxRAM      func() int64 // RAM size in the guest's current spec; nil for no limit
 	SpareMemory func() int64 // bytes still available in RAMDir; nil if unknown
 	BootID      string       // this host's boot ID; empty to read it from the kernel
+	// WatchesImages makes the replica notice that another program has changed an image, while it was open or closed. It
+	// needs BootID and BootTime.
+	WatchesImages bool
+	BootTime      time.Time
 	// MaxResyncUndoBytes is the maximum number of bytes used to preserve the disks' consistent content
 	// during a resync. 0 means a quarter of their size.
 	MaxResyncUndoBytes int64
@@ -84,6 +87,9 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 			err = errors.Join(err, r.closeDisks())
 		}
 	}()
+	if err := config.CheckImages(); err != nil {
+		return nil, fmt.Errorf("open the replica: %w", err)
+	}
 	var paths []string
 	fresh := false
 	for _, d := range config.Disks {
@@ -95,6 +101,11 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 			return nil, fmt.Errorf("open the replica's disk %s: %w", d.Name, err)
 		}
 		r.disks[d.Name] = disk
+		if config.WatchesImages {
+			if err := disk.Watch(config.boot()); err != nil {
+				return nil, fmt.Errorf("open the replica: %w", err)
+			}
+		}
 		fresh = fresh || disk.WasCreatedByOpen()
 		paths = append(paths, d.Path)
 	}
@@ -153,7 +164,7 @@ func OpenReplica(ctx context.Context, config ReplicaConfig) (_ *Replica, err err
 // IsReplicaDamaged reports whether OpenReplica failed because of the contents of the replica's
 // files, in which case retrying cannot help.
 func IsReplicaDamaged(err error) bool {
-	return errors.Is(err, undo.ErrWrongDiskSize) || errors.Is(err, undo.ErrDamaged) ||
+	return errors.Is(err, undo.ErrWrongDiskSize) || errors.Is(err, undo.ErrDamaged) || errors.Is(err, undo.ErrModified) || errors.Is(err, errImageGone) ||
 		errors.Is(err, undo.ErrNoSuchMarker) || errors.Is(err, replica.ErrRecordDamaged)
 }
 
@@ -161,11 +172,14 @@ func IsReplicaDamaged(err error) bool {
 // all retained older versions; the new part reads as zeros in each of them.
 func openDisk(files durable.FileSystem, d DiskImage) (*undo.Disk, error) {
 	if d.PreviousSize != 0 {
+		if err := undo.RemoveStamp(d.undoBase()); err != nil {
+			return nil, err
+		}
 		if err := undo.GrowImage(files, d.Path, d.PreviousSize, d.Size); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
 	}
-	return undo.OpenWithLogAt(files, d.Path, cmp.Or(d.UndoBase, d.Path), d.Size)
+	return undo.OpenWithLogAt(files, d.Path, d.undoBase(), d.Size)
 }
 
 // ReceiveDiskWrites applies the owner's disk writes until the stream ends.
@@ -312,7 +326,11 @@ func (r *Replica) Close() error {
 			closeErr = nil
 		}
 	}
-	return errors.Join(closeErr, r.replica.Close(), r.closeDisks())
+	closeErr = errors.Join(closeErr, r.replica.Close())
+	for _, disk := range r.disks {
+		disk.Seal()
+	}
+	return errors.Join(closeErr, r.closeDisks())
 }
 
 func (r *Replica) closeDisks() (err error) {
@@ -329,8 +347,12 @@ func DiscardUndoLogs(imagePath string) error { return undo.DiscardLog(imagePath)
 // replicaDisks adapts a Replica to the replica.Disks interface.
 type replicaDisks Replica
 
+// WaitForRollbackMarker also checks the images, because the checkpoint may be the last of a migration.
 func (r *replicaDisks) WaitForRollbackMarker(ctx context.Context, sequence uint64) error {
-	return r.receiver.WaitForMarker(ctx, sequence)
+	if err := r.receiver.WaitForMarker(ctx, sequence); err != nil {
+		return err
+	}
+	return (*Replica)(r).CheckImages()
 }
 
 func (r *replicaDisks) Sync() error { return r.receiver.SyncToMarker() }

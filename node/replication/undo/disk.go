@@ -42,6 +42,7 @@ type Disk struct {
 	path    string
 	size    int64
 	files   durable.FileSystem
+	watch   *watch // nil unless Watch was called
 
 	mu       sync.Mutex // serializes writes, and orders each log record before its data
 	image    *durable.File
@@ -229,11 +230,20 @@ func (d *Disk) WriteAt(p []byte, off int64) (int, error) {
 	}
 	d.changes.recordWrite(off, int64(len(p)))
 	d.observer.notify(off, int64(len(p)), false)
-	n, err := d.image.WriteAt(p, off)
+	n, err := d.writeImage(p, off)
 	if err != nil {
 		return n, fmt.Errorf("write %d bytes at %d of %s: %w", len(p), off, d.path, err)
 	}
 	return n, nil
+}
+
+// writeImage is WriteAt without logging. d.mu must be held.
+func (d *Disk) writeImage(p []byte, off int64) (n int, err error) {
+	err = d.watch.write(func() error {
+		n, err = d.image.WriteAt(p, off)
+		return err
+	})
+	return n, err
 }
 
 // Zero makes [off, off+length) read as zeroes and frees its space.
@@ -256,7 +266,7 @@ func (d *Disk) zero(off, length int64) error {
 	if length == 0 {
 		return nil
 	}
-	err := d.image.PunchHole(off, length)
+	err := d.watch.write(func() error { return d.image.PunchHole(off, length) })
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) { // a block device takes only whole sectors
 		if disk.IsThinVolume(d.path) { // this frees the pool's whole chunks in the range; the loop zeroes the rest
 			_ = d.image.WithDescriptor(func(fd int) error { return disk.DiscardOnDevice(fd, off, length) })
@@ -265,7 +275,7 @@ func (d *Disk) zero(off, length int64) error {
 		for err = nil; length > 0 && err == nil; {
 			part := blank[:min(length, int64(len(blank)))]
 			if _, err = d.image.ReadAt(old[:len(part)], off); err != nil || !IsZero(old[:len(part)]) { // keep a thin volume thin
-				_, err = d.image.WriteAt(part, off)
+				_, err = d.writeImage(part, off)
 			}
 			off, length = off+int64(len(part)), length-int64(len(part))
 		}
@@ -397,6 +407,7 @@ func (d *Disk) closeFiles() error {
 	if d.held != nil {
 		all = append(all, d.held.file.Close())
 	}
+	d.watch.close()
 	if d.image != nil {
 		all = append(all, filelock.UnlockAndClose(d.image.File))
 	}

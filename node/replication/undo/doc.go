@@ -30,6 +30,8 @@
 //     because the new part was empty when they were written.
 //   - A marker that follows no write gets its segment with the next write. If the process dies before
 //     that, the caller brings the marker back with RestoreRollbackMarker.
+//   - A watched disk (see Disk.Watch) never writes to an image that another program has changed, so it
+//     cannot hide that change. The next process learns of it from CheckImage.
 //   - Marker numbers increase. After Rollback(N), N is the newest marker and nothing has been
 //     written since.
 //

@@ -140,7 +140,7 @@ func (d *Disk) undo(s *segment, all []record) error {
 		if content == nil {
 			err = d.zero(r.offset, r.length)
 		} else {
-			_, err = d.image.WriteAt(content, r.offset)
+			_, err = d.writeImage(content, r.offset)
 		}
 		if err != nil {
 			return fmt.Errorf("restore %d bytes at %d: %w", r.length, r.offset, err)

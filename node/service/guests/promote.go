@@ -38,6 +38,9 @@ func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confi
 	partnerName := p.DescribePartner(g.ID)
 	confirmPeerOff = confirmPeerOff || slices.Contains(off, partner)
 	isPartnerOff := confirmPeerOff && !p.Peers.IsReachable(partner)
+	if err := p.refuseDamagedReplica(ctx, g); err != nil {
+		return api.VM{}, err
+	}
 	if now := g.State(); now.IsUnseated() {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: its replica is on node %s", g.Name(), p.StandbyOf(now)).WithHint("Run the command there.")
 	} else if isPartnerOff && !now.IsOwner() && !now.PromotableCopy() {

@@ -155,6 +155,9 @@ func diskFailureNote(g *guest.Guest) string {
 	if failure := g.State().DiskHealth().Failure; failure != "" {
 		return "a disk has failed on this node: " + failure + "; see the alarm disk-failed"
 	}
+	if now := g.State(); now.ReplicaRecoveryPoint().Damage != "" && !now.IsOwner() {
+		return "the replica here is damaged, and needs node " + g.OwnerName() + " to rebuild it: " + now.ReplicaRecoveryPoint().Damage
+	}
 	if lost := g.State().DiskHealth().SharedLost; lost != "" {
 		return "this node has lost the shared storage: " + lost + "; see the alarm shared-storage-lost"
 	}

@@ -1,0 +1,138 @@
+package undo
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+)
+
+const watchedSize = 1 << 20
+
+var thisBoot = Boot{ID: "this"}
+
+func openWatched(t testing.TB, path string) *Disk {
+	t.Helper()
+	d, err := Open(path, watchedSize)
+	if err == nil {
+		t.Cleanup(func() { d.Close() })
+		err = d.Watch(thisBoot)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
+func writeLastBlock(d *Disk) error {
+	_, err := d.WriteAt(make([]byte, blockSize), watchedSize-blockSize)
+	return err
+}
+
+// overwriteLater sets the time too, because a file system's clock may not have ticked since the last write.
+func overwriteLater(path string) error {
+	later := time.Now().Add(time.Second)
+	return errors.Join(os.WriteFile(path, make([]byte, watchedSize), 0o600), os.Chtimes(path, later, later))
+}
+
+func TestOwnWriteDoesNotHideAChange(t *testing.T) {
+	for name, change := range map[string]func(path string) error{
+		"cut short":   func(path string) error { return os.Truncate(path, blockSize) },
+		"emptied":     func(path string) error { return os.Truncate(path, 0) },
+		"grown":       func(path string) error { return os.Truncate(path, 2*watchedSize) },
+		"overwritten": overwriteLater,
+	} {
+		t.Run(name, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "image")
+			d := openWatched(t, path)
+			if err := errors.Join(writeLastBlock(d), d.Zero(0, blockSize), d.CheckImage(), change(path)); err != nil {
+				t.Fatal(err)
+			}
+
+			if err := writeLastBlock(d); !errors.Is(err, ErrModified) {
+				t.Errorf("the next write returns %v", err)
+			}
+			if err := d.CheckImage(); !errors.Is(err, ErrModified) {
+				t.Errorf("the check returns %v", err)
+			}
+			if err := CheckImage(path, path, Boot{ID: "next"}); !errors.Is(err, ErrModified) {
+				t.Errorf("after a reboot the check returns %v", err)
+			}
+		})
+	}
+}
+
+func TestNextProcessTellsOwnWritesFromAChange(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "image")
+	d := openWatched(t, path)
+	d.Seal()
+	if err := errors.Join(d.Close(), writeLastBlock(openWatched(t, path)), CheckImage(path, path, thisBoot)); err != nil {
+		t.Fatalf("after an own write: %v", err)
+	}
+
+	if err := overwriteLater(path); err != nil {
+		t.Fatal(err)
+	}
+	if err := CheckImage(path, path, thisBoot); !errors.Is(err, ErrModified) {
+		t.Errorf("after a change the check returns %v", err)
+	}
+}
+
+func TestDeletedUndoLogsAreNoticed(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "image")
+	d := openWatched(t, path)
+	if err := DiscardLog(path); err != nil {
+		t.Fatal(err)
+	}
+	if err := d.CheckImage(); !errors.Is(err, ErrModified) {
+		t.Errorf("the check returns %v", err)
+	}
+}
+
+func TestStampAdmits(t *testing.T) {
+	open := stamp{Boot: thisBoot.sum(), Inode: 7, From: 100, Until: 200}
+	final := open
+	final.IsFinal = true
+	next := Boot{ID: "next", Time: time.Unix(0, 1000)}
+
+	for name, c := range map[string]struct {
+		stamp    stamp
+		inode    uint64
+		modified int64
+		boot     Boot
+		want     bool
+	}{
+		"no stamp":                            {stamp{}, 7, 300, thisBoot, true},
+		"an own write":                        {open, 7, 150, thisBoot, true},
+		"a later write":                       {open, 7, 201, thisBoot, false},
+		"an older copy with its times":        {open, 7, 99, thisBoot, false},
+		"another file":                        {open, 8, 150, thisBoot, false},
+		"a power cut has lost the stamp":      {open, 7, 999, next, true},
+		"a power cut has lost the time":       {final, 7, 99, next, true},
+		"a write since the boot":              {open, 7, 1000, next, false},
+		"a write between shutdown and boot":   {final, 7, 500, next, false},
+		"the clock was set back at that boot": {open, 7, 150, Boot{ID: "next", Time: time.Unix(0, 50)}, true},
+	} {
+		if got := c.stamp.admits(c.inode, c.modified, c.boot); got != c.want {
+			t.Errorf("%s: admitted is %v", name, got)
+		}
+	}
+}
+
+func BenchmarkWatchedWrite(b *testing.B) {
+	for name, isWatched := range map[string]bool{"watched": true, "unwatched": false} {
+		b.Run(name, func(b *testing.B) {
+			d := openWatched(b, filepath.Join(b.TempDir(), "image"))
+			if !isWatched {
+				d.watch.close()
+				d.watch = nil
+			}
+			for b.Loop() {
+				if err := writeLastBlock(d); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+	}
+}
