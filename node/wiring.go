@@ -295,6 +295,7 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 	n.advertisers = append(n.advertisers, n.listener, n.hardware, p.capacity, p.storage, p.self)
 	if n.env.HasHardware() {
 		n.advertisers = append(n.advertisers, p.uplinks)
+		n.run(n.hardware.WatchOffer)
 	}
 	n.run(n.trail.Run)
 	n.runService(n.hardware.WatchMachineTypes)

@@ -121,6 +121,8 @@ type NodeInfo struct {
 	// MissingPrerequisites says, for each guest of which the node has a replica, what the node is missing to run
 	// the guest, such as a bridge. The key is the guest's UUID.
 	MissingPrerequisites map[string]string `msgpack:"lacks,omitempty"`
+	// Offer is what the node has for any guest; see Peers.Shortfall.
+	Offer specs.Offer `msgpack:"offer,omitempty"`
 	// UplinkedBridges lists the node's bridges that have an uplink, that is, that connect more than just
 	// guests. Such a bridge has a port that is not a tap device, or the host has an address on it.
 	UplinkedBridges []string `msgpack:"leading,omitempty"`

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/ha/wire"
@@ -14,6 +15,7 @@ import (
 	"vmctl/node/task"
 	"vmctl/node/transport"
 	"vmctl/store"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -65,6 +67,8 @@ type RecordSyncer struct {
 	mu             sync.Mutex
 	tombstoneSince map[string]time.Time // by guest ID: when this node first saw that all nodes know of the guest's removal
 	peers          map[string]*peerSync
+
+	offer atomic.Pointer[specs.Offer] // see Peers.SetOffer
 }
 
 // peerSync is what the syncer knows about one other node.

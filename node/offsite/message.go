@@ -6,6 +6,7 @@ import (
 	"vmctl/node/model"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
+	"vmctl/vm/specs"
 )
 
 // Status is what a site says about one guest: first on a connection, then after each change, and as its heartbeat.
@@ -33,6 +34,8 @@ type Status struct {
 	Answer   string `msgpack:"answer,omitempty"`
 	// Obstacle says what the site with the copy lacks for a promotion.
 	Obstacle string `msgpack:"obstacle,omitempty"`
+	// NICNeeds is what the guest has on the holder's network.
+	NICNeeds specs.NICNeeds `msgpack:"nic_needs"`
 	// The holder says which size its takeover has chosen, and repeats the warnings of that, one on each line.
 	Size            Size   `msgpack:"size,omitempty"`
 	ArrivalWarnings string `msgpack:"arrival_warnings,omitempty"`

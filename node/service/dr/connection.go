@@ -307,7 +307,7 @@ func (w *worker) noteStatus(st standing, claim offsite.Claim, theirs offsite.Sta
 		if claim.IsOwn {
 			p.Obstacle = plain(theirs.Obstacle)
 		} else {
-			p.TheirSize = theirs.Size
+			p.TheirSize, p.NICNeeds = theirs.Size, theirs.NICNeeds
 		}
 		if p.IsRemoved = theirs.IsRemoved; theirs.Stage == offsite.Held {
 			p.Arrived = claim.Tenure.Generation
@@ -329,6 +329,9 @@ func (w *worker) status(st standing, now workerState) offsite.Status {
 		mine.IsRunning = isMoving || st.guest.ShouldRun() || st.guest.IsRunning()
 	case st.claim.IsOwn && st.claim.Stage < offsite.Held:
 		mine.IsRunning = now.problems[ofStage] == ""
+	}
+	if st.claim.IsOwn && st.guest != nil {
+		mine.NICNeeds = w.Peers.Offer().NeedsOf(st.guest.Spec())
 	}
 	if st.enabled != nil {
 		mine.RPO, mine.Rate, mine.StartsIfUnreachable = st.enabled.RPO, st.enabled.Rate, st.enabled.StartsIfUnreachable

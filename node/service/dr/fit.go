@@ -43,6 +43,15 @@ func (s *Service) checkFit(ctx context.Context, verb string, force bool, chosen 
 	return s.fit.Check(ctx, verb, force, arrivals...)
 }
 
+// shortfallOf describes what a guest would miss on this host, compared with its holder's, or returns "".
+func (s *Service) shortfallOf(c candidate, chosen choices) string {
+	var needs specs.NICNeeds
+	if c.progress != nil {
+		needs = c.progress.NICNeeds
+	}
+	return s.Peers.Offer().ShortfallFor(s.arrivalOf(c, chosen).Spec, needs, s.Node).Text
+}
+
 // checkUnopposed fails if this node's state, or another guest, is in the way of a takeover. as may be empty.
 func (s *Service) checkUnopposed(c candidate, as string) error {
 	name := s.arrivalOf(c, choices{name: as}).Spec.Name
@@ -80,6 +89,9 @@ func (s *Service) rehearseChecks(ctx context.Context, list []candidate, chosen c
 	for _, c := range list {
 		if err := s.checkUnopposed(c, ""); err != nil {
 			warnings = append(warnings, refused+": "+describe(err))
+		}
+		if shortfall := s.shortfallOf(c, chosen); shortfall != "" {
+			warnings = append(warnings, c.name()+" would not work fully here: "+shortfall)
 		}
 	}
 	return warnings, nil
@@ -136,7 +148,7 @@ func (w *worker) watchFit(ctx context.Context) {
 			return false, nil
 		}
 
-		inputs := fmt.Sprint(st.progress.Point, st.source, st.enabled)
+		inputs := fmt.Sprint(st.progress.Point, st.source, st.enabled, st.progress.NICNeeds)
 		if inputs != checked || time.Since(checkedAt) > fitInterval {
 			w.updateObstacle(ctx, st)
 			checked = inputs
@@ -156,6 +168,8 @@ func (w *worker) updateObstacle(ctx context.Context, st standing) {
 	newest := candidate{standing: st, store: store, point: points[len(points)-1]}
 	if err := w.checkFit(ctx, "promote", false, choices{}, newest); err != nil {
 		obstacle = plain("cannot " + describe(err))
+	} else if shortfall := w.shortfallOf(newest, choices{}); shortfall != "" {
+		obstacle = plain("cannot run it as it runs now: " + shortfall)
 	}
 	if ctx.Err() == nil && obstacle != st.progress.Obstacle {
 		_ = w.changeProgress(w.id, false, func(p *progress) { p.Obstacle = obstacle }) // the next check tries again

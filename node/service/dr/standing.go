@@ -12,6 +12,7 @@ import (
 	"vmctl/node/offsite"
 	"vmctl/node/operation"
 	"vmctl/node/records"
+	"vmctl/vm/specs"
 )
 
 // progress is what the responsible node tells the others about a guest's copy. Nothing that decides who holds it is in here.
@@ -31,6 +32,8 @@ type progress struct {
 	Rate      int64        `msgpack:"rate,omitempty"`       // as the dialing site has told the accepting one
 	Obstacle  string       `msgpack:"obstacle,omitempty"`   // to a promotion of the copy
 	TheirSize offsite.Size `msgpack:"their_size,omitempty"` // that the other site's last takeover has chosen
+
+	NICNeeds specs.NICNeeds `msgpack:"nic_needs"` // as the holder has told the site with the copy
 
 	Superseded supersededMark `msgpack:"superseded,omitempty"`
 }

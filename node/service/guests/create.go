@@ -321,8 +321,7 @@ func (c *Creator) register(ctx context.Context, n *creation) (api.VM, error) {
 // learned of, or "" if it could.
 func (c *Creator) partnerPrerequisiteWarning(g *guest.Guest) string {
 	partner := c.Peers.PartnerOf(g.ID)
-	info := c.Peers.Info(partner)
-	if missing := info.MissingPrerequisites[g.ID]; missing != "" && g.Spec().Protection.Level != specs.ProtectNone {
+	if missing := c.Peers.PartnerLacks(g.Spec()); missing != "" && g.Spec().Protection.Level != specs.ProtectNone {
 		return fmt.Sprintf("%s is not protected yet, because it would not work on %s: %s", g.Name(), partner, missing)
 	}
 	return ""

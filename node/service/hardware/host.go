@@ -103,6 +103,7 @@ func (s *Service) Accel() string { return s.accelerator.Latest().Accel }
 // Advertise adds what this host's QEMU offers to the node's info.
 func (s *Service) Advertise(info *cluster.NodeInfo) {
 	info.QEMU, info.QEMUVersion, info.SpecFields = s.Host.Capabilities.CachedCapabilities(), s.QEMUVersion, specs.SpecFieldsSinceRelease
+	info.Offer = s.Peers.Offer()
 }
 
 // AcceleratorSource tells whether guests on this host use KVM or emulation.

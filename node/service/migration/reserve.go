@@ -161,8 +161,12 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 			problems = append(problems, fmt.Sprintf("node %s runs an older vmctl: upgrade it first, or use %s", j.status.To, flags))
 		}
 	}
-	if missing := info.MissingPrerequisites[j.guest.ID]; missing != "" {
-		problems = append(problems, fmt.Sprintf("node %s is missing prerequisites: %s", j.status.To, missing))
+	shortfall := j.Peers.Shortfall(j.guest.Spec(), j.status.To)
+	mayLoseTraffic := options.Force || j.draining || !now.IsRunning() || j.uplinks.IsCutOff(j.guest) // staying could be worse
+	if missing := info.MissingPrerequisites[j.guest.ID]; missing != "" || shortfall.PreventsStart || (shortfall.Text != "" && !mayLoseTraffic) {
+		problems = append(problems, fmt.Sprintf("node %s is missing prerequisites: %s", j.status.To, cmp.Or(missing, shortfall.Text)))
+	} else if shortfall.Text != "" {
+		warnings = append(warnings, fmt.Sprintf("%s would not work fully on node %s: %s", name, j.status.To, shortfall.Text))
 	}
 	if spec := j.guest.Spec(); spec.HasSharedDisks() {
 		if options.Protect {

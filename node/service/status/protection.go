@@ -55,8 +55,11 @@ const reasonFailoverWithheld = "its older vmctl would lose acknowledged writes i
 // lacksOnPartner returns what a guest that this node owns would miss on its partner, or "".
 func (s *Viewer) lacksOnPartner(g *guest.Guest) string {
 	now := g.State()
-	lacks := cmp.Or(s.Peers.Info(s.Peers.PartnerOf(g.ID)).MissingPrerequisites[g.ID], s.storage.SharedDiskMismatch(g.Spec()),
+	lacks := cmp.Or(s.Peers.PartnerLacks(g.Spec()), s.storage.SharedDiskMismatch(g.Spec()),
 		s.uplinks.LossOnPartner(g.Spec()), now.DiskHealth().SharedLost)
+	if damage := s.Peers.Info(s.Peers.PartnerOf(g.ID)).Fallbacks[g.ID].Damage; damage != "" {
+		return "its replica is damaged, and has yet to be rebuilt: " + damage
+	}
 	if lacks == "" && g.Primary.WithholdsFailover(now.Record()) {
 		return reasonFailoverWithheld
 	}
@@ -155,7 +158,7 @@ func (s *Viewer) viewFallback(g *guest.Guest) *api.ReplicaFallbackState {
 		ok = ok && now.ReplicationPhase() != state.Synced && !replication.ReplicaStatus(now, s.Peers.IsReachable(partner)).IsBootable &&
 			now.Record().Spec.Protection.Level != specs.ProtectNone
 	}
-	if !ok || now.IsUnseated() {
+	if !ok || now.IsUnseated() || fallback.Damage != "" {
 		return nil
 	}
 	view := &api.ReplicaFallbackState{To: fallback.To, Bytes: fallback.Bytes, Unflushed: fallback.Unflushed}

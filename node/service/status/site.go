@@ -25,7 +25,7 @@ import (
 func (s *Viewer) viewRedundancy(ctx context.Context, g *guest.Guest) *api.Redundancy {
 	partner := s.Peers.PartnerOf(g.ID)
 	r := &api.Redundancy{Partner: partner, PartnerReachable: s.Peers.IsReachable(partner), Lacks: s.lacksOnPartner(g)}
-	r.LacksPrerequisite = s.Peers.Info(partner).MissingPrerequisites[g.ID] != ""
+	r.LacksPrerequisite = s.Peers.PartnerLacks(g.Spec()) != ""
 	if len(g.Spec().Bridges()) > 0 {
 		r.NoEvacuation = s.uplinks.EvacuationBlocker(g)
 	}

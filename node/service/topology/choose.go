@@ -50,6 +50,9 @@ func (t *grown) whyUnfit(r placementRequest, node string) string {
 	if err := cmp.Or(info.CheckSupportsSpec(r.spec), checkCPUModelOn(r.spec, info)); err != nil {
 		return events.JoinLines(err.Error())
 	}
+	if shortfall := info.Offer.ShortfallFor(r.spec, specs.NICNeeds{}, node); shortfall.PreventsStart {
+		return shortfall.Text
+	}
 	return cmp.Or(missingLabel(r.spec, info.Labels), missingNetwork(r.spec, info), t.missingDevice(r.spec, node), t.missingStorage(r, node))
 }
 
@@ -116,6 +119,34 @@ func (t *grown) placementHost(r placementRequest, node string) placement.Host {
 	return placement.Host{Name: node, Capacity: admission.PlacementResources(t.capacity.OfHost(node).Capacity), Load: info.Load, Unfit: t.whyUnfit(r, node)}
 }
 
+// withoutShortfall marks the hosts as unfit whose network offers the guest less than its owner's.
+func (t *grown) withoutShortfall(r placementRequest, hosts []placement.Host) []placement.Host {
+	offer := t.Peers.Offer()
+	if r.owner != "" && r.owner != t.Node {
+		offer = t.Peers.Info(r.owner).Offer
+	}
+	needs := offer.NeedsOf(r.spec)
+
+	hosts = slices.Clone(hosts)
+	for i, host := range hosts {
+		hosts[i].Unfit = cmp.Or(host.Unfit, t.Peers.Info(host.Name).Offer.ShortfallFor(r.spec, needs, host.Name).Text)
+	}
+	return hosts
+}
+
+// avoidableShortfall describes what a guest of this node would miss on its partner, if another node could do better.
+func (t *grown) avoidableShortfall(spec specs.Spec, partner string) string {
+	shortfall := t.Peers.Shortfall(spec, partner)
+	if shortfall.Text == "" {
+		return ""
+	}
+	choice, err := t.choosePartner(placementRequest{spec: spec}, nil)
+	if err != nil || t.Peers.Shortfall(spec, choice.Host).Text != "" {
+		return ""
+	}
+	return shortfall.Text
+}
+
 // placedGuests returns all guests twice. In running, those that are meant to be stopped use nothing.
 func (t *grown) placedGuests(reserved map[string]registry.Entry) (all, running []placement.Guest) {
 	for _, g := range t.Guests.List() {
@@ -150,9 +181,14 @@ func (t *grown) choosePartner(r placementRequest, reserved map[string]registry.E
 	}
 	all, running := t.placedGuests(reserved)
 	placed := admission.Guest{Spec: r.spec, Owner: cmp.Or(r.owner, t.Node)}.ForPlacement()
-	choice := placement.Choose(hosts, all, placed) // leave room for the stopped guests too, if possible
-	if choice.Host == "" {
-		choice = placement.Choose(hosts, running, placed)
+	var choice placement.Choice
+	for _, eligible := range [][]placement.Host{t.withoutShortfall(r, hosts), hosts} { // a partner that loses packets is better than none
+		if choice.Host == "" {
+			choice = placement.Choose(eligible, all, placed) // leave room for the stopped guests too, if possible
+		}
+		if choice.Host == "" {
+			choice = placement.Choose(eligible, running, placed)
+		}
 	}
 	switch {
 	case choice.Host != "":

@@ -198,7 +198,7 @@ func (p *placer) reasonToMove(g *guest.Guest, roster *records.Roster) (only, cau
 	spec, partner := now.Record().Spec, now.Partner()
 	isProtected, isAvailable := spec.Protection.Level != specs.ProtectNone, func(node string) bool { return !p.homeSince[node].IsZero() && roster.Has(node) }
 	info := p.Peers.Info(partner)
-	lacks := cmp.Or(info.MissingPrerequisites[g.ID], missingLabel(spec, info.Labels))
+	lacks := cmp.Or(info.MissingPrerequisites[g.ID], missingLabel(spec, info.Labels), p.grown.avoidableShortfall(spec, partner))
 	if lacks == "" && strings.Contains(now.ResyncFailure(), syscall.ENOSPC.Error()) { // the partner reports only the text of its errors
 		lacks = "it has no space for the replica"
 	}

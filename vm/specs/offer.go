@@ -1,0 +1,128 @@
+package specs
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Offer is what a host has for its guests, apart from QEMU, memory and storage. The zero value means unknown, and suits every guest.
+type Offer struct {
+	// Links describes the bridges, and the taps that an administrator has created, by name.
+	Links map[string]Link `msgpack:"links,omitempty"`
+	// These say why the host cannot provide something, and are empty if it can.
+	NoKVM       string `msgpack:"no_kvm,omitempty"`
+	NoTPM       string `msgpack:"no_tpm,omitempty"`
+	NoNICFilter string `msgpack:"no_nic_filter,omitempty"`
+}
+
+// Link is an interface to which a NIC can be attached.
+type Link struct {
+	// Path lists the interfaces that a guest's frames cross, in the order in which their MTUs can be raised.
+	Path []Interface `msgpack:"path,omitempty"`
+	// FilteredPort names an uplink port of a bridge with VLAN filtering. VLANs then lists what the uplink ports carry.
+	FilteredPort string      `msgpack:"filtered_port,omitempty"`
+	VLANs        []VLANRange `msgpack:"vlans,omitempty"`
+}
+
+// Interface is a network interface of a host.
+type Interface struct {
+	Name string `msgpack:"name"`
+	MTU  int    `msgpack:"mtu"`
+}
+
+// VLANRange is a range of VLAN IDs, including both ends.
+type VLANRange struct {
+	First int `msgpack:"first"`
+	Last  int `msgpack:"last"`
+}
+
+// mtu returns 0 for an unknown link.
+func (l Link) mtu() (smallest int) {
+	for _, crossed := range l.Path {
+		if smallest == 0 || crossed.MTU < smallest {
+			smallest = crossed.MTU
+		}
+	}
+	return smallest
+}
+
+func (l Link) carries(vlan int) bool {
+	return l.FilteredPort == "" || slices.ContainsFunc(l.VLANs, func(r VLANRange) bool { return r.First <= vlan && vlan <= r.Last })
+}
+
+// linkOf returns the zero Link for a private network, which vmctl makes alike on all hosts, and for user networking.
+func (o Offer) linkOf(nic NIC) Link {
+	switch {
+	case nic.Type == NICTap:
+		return o.Links[nic.Tap]
+	case nic.Type == NICBridge && nic.Network == "":
+		return o.Links[nic.Bridge]
+	}
+	return Link{}
+}
+
+// NICNeeds is what each NIC of a guest has on the guest's present host, and so may rely on although the spec does not say so.
+type NICNeeds [MaxNICs]struct {
+	MTU int `msgpack:"mtu,omitempty"`
+	// HasVLAN is set if the NIC's VLAN reaches beyond the host.
+	HasVLAN bool `msgpack:"has_vlan,omitempty"`
+}
+
+// NeedsOf returns what the NICs of a guest have on this host.
+func (o Offer) NeedsOf(s Spec) (needs NICNeeds) {
+	for i, nic := range s.NICs[:min(len(s.NICs), MaxNICs)] {
+		link := o.linkOf(nic)
+		needs[i].MTU = link.mtu()
+		needs[i].HasVLAN = nic.VLAN != 0 && link.mtu() != 0 && link.carries(nic.VLAN)
+	}
+	return needs
+}
+
+// Shortfall is something that a guest would miss on a host. The zero value means nothing.
+type Shortfall struct {
+	Text string
+	// PreventsStart is not set if the guest would run, and lose some of its traffic. That is better than not running.
+	PreventsStart bool
+}
+
+// ShortfallFor returns the worst thing that a guest would miss on this host, whose name is node.
+func (o Offer) ShortfallFor(s Spec, needs NICNeeds, node string) Shortfall {
+	switch {
+	case s.Accel == AccelKVM && o.NoKVM != "":
+		return Shortfall{o.NoKVM, true}
+	case s.HasTPM() && o.NoTPM != "":
+		return Shortfall{o.NoTPM, true}
+	}
+
+	for i, nic := range s.NICs {
+		hasRules := nic.Filter == FilterMAC || len(nic.IP) > 0 || nic.VLAN != 0
+		if nic.Type == NICBridge && hasRules && o.NoNICFilter != "" {
+			return Shortfall{fmt.Sprintf("nic %d: its traffic filter cannot be loaded there: %s", i, o.NoNICFilter), true}
+		}
+	}
+
+	for i, nic := range s.NICs[:min(len(s.NICs), MaxNICs)] {
+		link, name := o.linkOf(nic), nic.Bridge+nic.Tap
+		if needs[i].HasVLAN && nic.VLAN != 0 && !link.carries(nic.VLAN) {
+			return Shortfall{Text: fmt.Sprintf("nic %d: the guest would be unreachable there, because %s filters VLANs, and its uplink lacks VLAN %d: "+
+				"on node %s, run `bridge vlan add dev %s vid %[3]d`, and add that to the network configuration", i, name, nic.VLAN, node, link.FilteredPort)}
+		}
+		if link.mtu() != 0 && link.mtu() < needs[i].MTU {
+			return Shortfall{Text: fmt.Sprintf("nic %d: large packets would be lost there, because %s has an MTU of %d instead of %d: "+
+				"on node %s, run `%s`, and set the same in the network configuration", i, name, link.mtu(), needs[i].MTU, node, link.raiseCommand(needs[i].MTU))}
+		}
+	}
+	return Shortfall{}
+}
+
+// raiseCommand returns the shell command that gives the link an MTU.
+func (l Link) raiseCommand(mtu int) string {
+	var commands []string
+	for _, crossed := range l.Path {
+		if crossed.MTU < mtu {
+			commands = append(commands, fmt.Sprintf("ip link set dev %s mtu %d", crossed.Name, mtu))
+		}
+	}
+	return strings.Join(commands, " && ")
+}
