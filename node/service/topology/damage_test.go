@@ -153,7 +153,7 @@ func TestOwnerGetsItsGuestBackFromAReplicaDamagedDuringTheTakeover(t *testing.T)
 		s.Inject(agenttest.PowerCut, "a")
 		time.Sleep(10 * time.Second)
 		s.OnStep(func(step agenttest.Step) *agenttest.Fault {
-			if step.Host == "b" && step.Kind == agenttest.AfterCommit {
+			if step.Host == "b" && strings.Contains(step.Subject, "ha.OwnershipClaim") {
 				_ = damages["emptied"](replica) // the refusal below shows it
 			}
 			return nil
