@@ -109,7 +109,7 @@ type Redundancy struct {
 	ThirdVoteReachable bool   `json:"third_vote_reachable"`
 	TiebreakerInForce  bool   `json:"tiebreaker_in_force"`
 	ReplicaCurrent     bool   `json:"replica_current"` // the replica has every acknowledged write
-	// Lacks is like Replica.Lacks, also for a stopped guest. LacksPrerequisite is set if the partner itself reports it.
+	// Lacks is like Replica.Lacks, also for a stopped guest. LacksPrerequisite is set if that is a prerequisite of the host.
 	Lacks             string        `json:"lacks,omitempty"`
 	LacksPrerequisite bool          `json:"lacks_prerequisite,omitempty"`
 	Paths             []NetworkPath `json:"paths,omitempty"`         // from the owner to the partner
