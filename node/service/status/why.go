@@ -81,7 +81,7 @@ func (s *Service) Why(ctx context.Context, guestName string) (api.FailoverExplan
 	if err := s.topology.Current().ExplainPlacement(ctx, g, core, &why); err != nil {
 		return why, err
 	}
-	for _, note := range []string{s.maintenanceNote(g), s.uplinks.Note(g), diskFailureNote(g), migrationNote(g)} {
+	for _, note := range []string{s.removalNote(g), s.maintenanceNote(g), s.uplinks.Note(g), diskFailureNote(g), migrationNote(g)} {
 		if note != "" {
 			why.Reason = strings.TrimPrefix(why.Reason+"; "+note, "; ")
 		}
