@@ -29,6 +29,7 @@ var ErrBusy = errors.New("a job is using the guest")
 // before its first effect, if the kind has a Recoverer. Its context is cancelled if the operation has to give way.
 func (g *Guest) Do(ctx context.Context, command Command, run func(context.Context, *Operation) error) error {
 	return g.Operations.do(ctx, command, func(ctx context.Context, op *Operation) error {
+		op.replica = g.Replica
 		checkAndRun := func() error {
 			err := g.RefuseIf(ctx, command.Attempt, command.RefuseIf...)
 			if err != nil {

@@ -15,12 +15,14 @@ type leaseClient interface {
 	voterView
 	RequestFromLeaseCore(ctx context.Context, newEvent func(requestID uint64, guest ha.GuestID) ha.Event) error
 	isReplicaEligible(ctx context.Context) bool
+	fencesPartner(ctx context.Context) bool
 	outdateReplica(ctx context.Context) error
 }
 
 // voterView knows what the other voters may hold of the guest's lease record. *LeaseRecord implements it.
 type voterView interface {
 	isWantedByVoters() bool
+	hasTiebreaker() bool
 }
 
 // leaseStatusReader reads a guest's lease records. *lease.Driver implements it.

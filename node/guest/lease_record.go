@@ -128,6 +128,24 @@ func (l *LeaseRecord) isWantedByVoters() bool {
 	return len(status.Guests) == 1 && status.Guests[0].IsWantedByVoters
 }
 
+// hasTiebreaker reports whether the other voters may hold a record with which the partner can take the guest over, running or stopped.
+func (l *LeaseRecord) hasTiebreaker() bool {
+	ctx, cancel := context.WithTimeout(context.Background(), settleTimeout)
+	defer cancel()
+	status, err := l.core.GuestStatus(ctx, l.guest.ID)
+	if err != nil { // the agent is stopping
+		return l.guest.HasConfiguredProtection()
+	}
+	return len(status.Guests) == 1 && status.Guests[0].Bound != ""
+}
+
+// fencesPartner reports whether a partner that does not answer would be powered off to outdate its replica.
+func (l *LeaseRecord) fencesPartner(ctx context.Context) bool {
+	status, err := l.core.GuestStatus(ctx, l.guest.ID)
+	leases := status.Guests
+	return err == nil && len(leases) == 1 && leases[0].Bound == ha.FencingTiebreakerID && !leases[0].Alone
+}
+
 // IsReplicaInSync reports whether the guest is running with a replica that is in sync. It works on
 // any node.
 func (l *LeaseRecord) IsReplicaInSync(ctx context.Context) bool {

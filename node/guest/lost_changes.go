@@ -2,12 +2,13 @@ package guest
 
 import (
 	"fmt"
-	"reflect"
+	"slices"
 	"strings"
 
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/state"
+	"vmctl/vm/specs"
 )
 
 // reportLostChanges records an event if next, the record of a later owner, descends from an earlier spec than this node
@@ -17,14 +18,7 @@ func reportLostChanges(g *state.Guest, journal *events.Journal, next records.Gue
 	if next.Removed || !next.Lacks(known) {
 		return
 	}
-	had, has := reflect.ValueOf(known.OwnSpec()), reflect.ValueOf(next.OwnSpec())
-	var keys []string
-	for i := range had.NumField() {
-		if field := had.Type().Field(i); field.IsExported() && !reflect.DeepEqual(had.Field(i).Interface(), has.Field(i).Interface()) {
-			key, _, _ := strings.Cut(field.Tag.Get("yaml"), ",")
-			keys = append(keys, key)
-		}
-	}
+	keys := slices.DeleteFunc(specs.ChangedKeys(known.OwnSpec(), next.OwnSpec()), func(key string) bool { return key == "-" })
 	if len(keys) > 0 {
 		text := fmt.Sprintf("a change of %s was undone by its failover, because it had not reached the new owner; check these settings: %s",
 			known.Spec.Name, strings.Join(keys, ", "))

@@ -11,7 +11,6 @@ import (
 	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/state"
-	"vmctl/vm/guard"
 )
 
 // Operation is an operation that this agent has admitted for a guest. Guest.Do passes it to its command.
@@ -20,11 +19,17 @@ type Operation struct {
 	attempt string             // see Command
 	cancel  context.CancelFunc // nil for a creation
 	ending  operation.Ending   // only the command's goroutine uses it
+	replica changeConfirmer    // set by Guest.Do
 	// wasProtected is set if the guest had protection at the admission. Its partner would take it over until it hears otherwise.
 	wasProtected bool
 
 	holder    operation.Holder // guarded by all.mu
 	wasStored atomic.Bool
+}
+
+// changeConfirmer is what an Operation needs of *ReplicaKeeper.
+type changeConfirmer interface {
+	confirmChange(ctx context.Context) error
 }
 
 // Header identifies the operation.
@@ -199,28 +204,25 @@ func (o *Operation) end() (isKnown bool) {
 // isOvertaken reports whether another node has the guest. Its record can arrive before its heartbeat, even as the answer to a sync.
 func isOvertaken(now state.State) bool { return !now.IsOwner() || now.Record().Epoch > now.Epoch() }
 
-// checkSurvivesFailover fails if a failover has undone a change that the partner does not know, or is about to.
+// checkSurvivesFailover rules out a failover to a partner that does not know a change, and fails if it cannot.
 func (o *Operation) checkSurvivesFailover() error {
 	g := o.all.guest
-
-	// Soon either the replica is outdated or the lease expires. A long lease that nobody renews is waited out.
-	now := g.State()
-	began := time.Now()
-	firstDeadline := now.LeaseDeadline()
-	for !isOvertaken(now) && mayFailOver(g, o.all.lease) {
-		isRunningOut := now.HasLease() && now.LeaseDeadline() == firstDeadline && firstDeadline != guard.NoLeaseDeadline
-		if !isRunningOut && time.Since(began) >= settleTimeout {
-			break
-		}
-		time.Sleep(recoveryInterval)
-		now = g.State()
+	var err error
+	if !isOvertaken(g.State()) && o.all.lease.hasTiebreaker() {
+		err = o.replica.confirmChange(context.Background())
 	}
 
-	if isOvertaken(now) || (!now.HasLease() && mayFailOver(g, o.all.lease)) {
-		return model.Errorf(model.Unreachable, "the %s of %s may be undone by a failover: %s that this node may run the guest",
-			o.record().Noun(), g.Name(), nobodyConfirms(g)).WithHint("`vmctl vm show %s` on its owner shows whether it has taken effect.", g.Name())
+	reason := ""
+	switch {
+	case isOvertaken(g.State()):
+		reason = "another node has taken the guest over"
+	case err != nil:
+		reason = err.Error()
+	default:
+		return nil
 	}
-	return nil
+	return model.Errorf(model.Unreachable, "the %s of %s may be undone by a failover: %s", o.record().Noun(), g.Name(), reason).
+		WithHint("`vmctl vm show %s` on its owner shows whether it has taken effect.", g.Name())
 }
 
 // drop removes the operation from the guest's record. If that fails, the recovery finds it there.

@@ -41,6 +41,17 @@ type protectedByVoters struct{}
 
 func (protectedByVoters) isWantedByVoters() bool { return true }
 
+func (protectedByVoters) hasTiebreaker() bool { return true }
+
+// silentPartner confirms a change only if its replica becomes outdated in time.
+type silentPartner struct{ guest *state.Guest }
+
+func (p silentPartner) confirmChange(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
+	defer cancel()
+	return p.guest.Await(ctx, func(now *state.State) bool { return now.IsReplicaOutdatedConfirmed() })
+}
+
 // inBubble runs a test with an idle guest and a fake clock.
 func inBubble(t *testing.T, test func(*testing.T, *Guest)) {
 	g := newIdleGuest(t)
@@ -155,11 +166,13 @@ func TestNoSuccessThatAFailoverUndoes(t *testing.T) {
 	}{
 		"the replica is outdated": {func(s *statetest.StateFields) { s.Detached = true }, true},
 		"the lease has expired":   {func(s *statetest.StateFields) { s.Deadline = 1 }, false},
+		"nothing happens":         {func(*statetest.StateFields) {}, false},
 		"the partner has won":     {func(s *statetest.StateFields) { s.Owner, s.Epoch, s.Machine = "b", 2, nil }, false},
 	} {
 		inBubble(t, func(t *testing.T, g *Guest) {
 			statetest.SetState(g, func(s *statetest.StateFields) { s.Machine, s.Deadline = &state.Machine{}, guard.NoLeaseDeadline })
 			op := admit(t, g, operation.GrowDisk)
+			op.replica = silentPartner{g.Guest}
 			err := op.Store()
 			if err != nil {
 				t.Fatal(err)

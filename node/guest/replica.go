@@ -20,7 +20,7 @@ type ReplicaKeeper struct {
 	operations *Operations
 	lease      leaseClient
 	images     intactnessChecker
-	primary    stoppedResyncer
+	primary    replicator
 	peers      recordSyncer
 }
 
@@ -30,9 +30,10 @@ type intactnessChecker interface {
 	checkIntact(ctx context.Context, d specs.Disk) error
 }
 
-// stoppedResyncer is what a ReplicaKeeper needs of *replication.Primary.
-type stoppedResyncer interface {
+// replicator is what a ReplicaKeeper needs of *replication.Primary.
+type replicator interface {
 	ReplicaNode() string
+	RevokeFailover(ctx context.Context, reason error) error
 	ResyncStoppedGuest(ctx context.Context, progress func(mirror.State)) error
 }
 
@@ -84,17 +85,53 @@ func (rk *ReplicaKeeper) BeginBackgroundResync(ctx context.Context, onSynced fun
 	})
 }
 
-// InformOrOutdatePartner returns nil once the partner has this node's records, or cannot take over.
+var errPartnerUninformed = errors.New("the partner has missed a change of the guest")
+
+// InformOrOutdatePartner returns nil once the partner has this node's records, or cannot take over until it has them.
 func (rk *ReplicaKeeper) InformOrOutdatePartner(ctx context.Context) error {
-	if partner := rk.guest.State().Partner(); partner != "" && rk.peers.SyncWith(ctx, partner) == nil {
+	if rk.informPartner(ctx) {
 		return nil
 	}
+	return rk.outdatePartner(ctx)
+}
+
+// confirmChange is like InformOrOutdatePartner, but fails where an outdated replica would cost more than the change is worth.
+func (rk *ReplicaKeeper) confirmChange(ctx context.Context) error {
+	g := rk.guest
+	if rk.peers.IsReachable(g.State().Partner()) && rk.informPartner(ctx) {
+		return nil
+	}
+
+	now := g.State()
+	hasBadDisk := now.LocalState().DiskFailure != "" || now.DiskHealth().Failure != "" || now.KnownDamage() != ""
+	switch {
+	case hasBadDisk && !now.IsReplicaOutdatedConfirmed():
+		return fmt.Errorf("%s does not answer, and may have the only intact disks", g.DescribePartner())
+	case !now.ShouldRun() && rk.lease.fencesPartner(ctx):
+		return fmt.Errorf("%s does not answer, and is not fenced for a stopped guest", g.DescribePartner())
+	}
+	return rk.outdatePartner(ctx)
+}
+
+// outdatePartner also ends the link to the replica, because the next one begins with the records.
+func (rk *ReplicaKeeper) outdatePartner(ctx context.Context) error {
+	g := rk.guest
 	ctx, cancel := context.WithTimeout(ctx, 2*settleTimeout)
 	defer cancel()
-	if err := rk.lease.outdateReplica(ctx); err != nil {
-		return fmt.Errorf("mark the replica of %s as outdated: %w", rk.guest.Name(), err)
+
+	err := rk.primary.RevokeFailover(ctx, errPartnerUninformed)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return fmt.Errorf("%s that the replica of %s is outdated", nobodyConfirms(g), g.Name())
 	}
-	return nil
+	return err
+}
+
+func (rk *ReplicaKeeper) informPartner(ctx context.Context) (isInformed bool) {
+	ctx, cancel := context.WithTimeout(ctx, settleTimeout)
+	defer cancel()
+
+	partner := rk.guest.State().Partner()
+	return partner != "" && rk.peers.SyncWith(ctx, partner) == nil
 }
 
 // MakeFinal returns nil once no failover can undo the stored state of an operation.

@@ -6,7 +6,7 @@ import (
 	"vmctl/node/state"
 )
 
-// RevokeFailover ends the link to a partner that Guests.CheckPartner has begun to refuse. It returns nil once that partner cannot take over.
+// RevokeFailover ends the link to a partner that must not take over with what it knows. It returns nil once that partner cannot take over.
 func (s *replicaLink) RevokeFailover(ctx context.Context, reason error) error {
 	now := s.guest.State()
 	isSwitchingOver := now.LocalState().SwitchoverEpoch == now.Epoch() && now.Record().Migration != nil

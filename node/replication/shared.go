@@ -48,17 +48,31 @@ func (s *Primary) keepPartnerPrepared(ctx context.Context, m *state.Machine) {
 	}
 	s.statusReporter.beginAttempt(state.Connecting)
 	for retry := minRetryDelay; ctx.Err() == nil; {
-		delay := handshakeInterval
-		if err := s.preparePartner(ctx); err == nil {
+		err := s.preparePartner(ctx)
+		if err == nil {
 			retry = minRetryDelay
 			s.holdSlot.releaseGuest() // only a guest without any disk is held here
+			s.awaitNextHandshake(ctx)
 		} else if ctx.Err() == nil {
 			s.eligibility.abandonHold(ctx, err)
 			s.statusReporter.onReplicationLost(err)
-			delay, retry = retry, min(2*retry, maxRetryDelay)
+			s.partnerClient.waitBeforeRetry(ctx, retry, false)
+			retry = min(2*retry, maxRetryDelay)
 		}
-		s.partnerClient.waitBeforeRetry(ctx, delay, false)
 	}
+}
+
+// awaitNextHandshake returns early if the partner was outdated because it has missed a change.
+func (s *Primary) awaitNextHandshake(ctx context.Context) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer task.Start(ctx, func(ctx context.Context) {
+		_ = s.guest.Await(ctx, func(now *state.State) bool { return now.IsReplicaOutdatedConfirmed() })
+		wait.Sleep(ctx, minRetryDelay)
+		cancel()
+	})()
+
+	s.partnerClient.waitBeforeRetry(ctx, handshakeInterval, false)
 }
 
 func (s *Primary) preparePartner(ctx context.Context) error {
@@ -69,6 +83,9 @@ func (s *Primary) preparePartner(ctx context.Context) error {
 	}
 
 	if err := s.offlineCopier.SendSpecToPeer(ctx); err != nil || s.guest.State().ReplicationPhase() == state.Synced {
+		return err
+	}
+	if err := s.partnerClient.syncRecords(ctx); err != nil { // the guest may have changed while its boot files were sent
 		return err
 	}
 	if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {

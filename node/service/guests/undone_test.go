@@ -1,11 +1,14 @@
 package guests_test
 
 import (
-	"slices"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
+	"vmctl/ha"
 	"vmctl/node/api"
+	"vmctl/node/cluster"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
 )
@@ -73,23 +76,130 @@ func TestCutOffOwnerDoesNotConfirmARepeatedEndOfProtection(t *testing.T) {
 	})
 }
 
-// The witness renews the lease, and a guest without local disks gives no reason to outdate its replica.
-func TestChangeThatOnlyTheOwnerKnowsIsNotUndoneSilently(t *testing.T) {
+// changes each return whether a spec has the change.
+var changes = map[string]func(*agenttest.Site) (isInForce func(specs.Spec) bool, _ error){
+	"set": func(s *agenttest.Site) (func(specs.Spec) bool, error) {
+		return func(spec specs.Spec) bool { return spec.Locked }, s.A.Set("web", "locked: true", false)
+	},
+	"rename": func(s *agenttest.Site) (func(specs.Spec) bool, error) {
+		return func(spec specs.Spec) bool { return spec.Name == "shop" }, errorOf(s.A.Client.Rename(s.T.Context(), "web", "shop"))
+	},
+}
+
+// The third vote renews the lease, and a guest that writes nothing gives no other reason to outdate its replica.
+func TestChangeThatThePartnerMissesOutlastsTheOwner(t *testing.T) {
+	for name, change := range changes {
+		for _, hosts := range []int{2, 3} {
+			t.Run(fmt.Sprint(name, hosts), func(t *testing.T) {
+				agenttest.WithSite(t, hosts, func(t *testing.T, s *agenttest.Site) {
+					id := s.A.MustRun(agenttest.Spec("web", specs.ProtectRestart))
+					time.Sleep(10 * time.Second)
+					partner := s.A.Peers.PartnerOf(id)
+
+					s.CutLink("a", partner)
+					s.Refuse(cluster.ConnPurposeRecordSync) // a third host would pass the change on
+					isInForce, err := change(s)
+					s.Must(err)
+					s.Inject(agenttest.PowerCut, "a")
+					time.Sleep(10 * time.Second)
+					s.Start("a")
+					s.Heal()
+					time.Sleep(20 * time.Second)
+
+					if !isInForce(s.Agent(partner).Guests.Get(id).Spec()) {
+						t.Error("the change has succeeded, but a failover has undone it")
+					}
+				})
+			})
+		}
+	}
+}
+
+// Only the exchange of records fails, so nothing else would end the link to the replica.
+func TestProtectionReturnsOnceThePartnerHasAMissedChange(t *testing.T) {
+	for _, level := range []string{specs.ProtectRestart, specs.ProtectResume} {
+		agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+			id := s.A.MustRun(agenttest.Spec("web", level))
+			time.Sleep(2 * time.Second)
+
+			s.Refuse(cluster.ConnPurposeRecordSync)
+			s.Must(s.A.Set("web", "locked: true", false))
+			time.Sleep(5 * time.Second)
+			_, record := s.B.LeaseRecord(id)
+			if !record.Outdated {
+				t.Errorf("%s: the partner could take over without the change", level)
+			}
+
+			s.Heal()
+			time.Sleep(15 * time.Second)
+			s.Inject(agenttest.PowerCut, "a")
+			time.Sleep(10 * time.Second)
+			v := s.B.Show("web")
+			if v.Owner != "b" || v.State != "running" || !s.B.Guests.Get(id).Spec().Locked {
+				t.Errorf("%s: the guest is %s on %s", level, v.State, v.Owner)
+			}
+		})
+	}
+}
+
+// A command on the partner can take a stopped guest over.
+func TestChangeOfAStoppedGuestOutdatesAPartnerThatMissesIt(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
-		runProtected(s, specs.OnLeaseExpiryFreeze)
+		s.A.MustCreate(agenttest.Spec("web", specs.ProtectRestart))
+		time.Sleep(10 * time.Second)
 
 		s.CutLink("a", "b")
+		time.Sleep(10 * time.Second)
 		s.Must(s.A.Set("web", "locked: true", false))
 		s.Inject(agenttest.PowerCut, "a")
 		time.Sleep(10 * time.Second)
-		s.Start("a")
+		s.B.WantRefusal(errorOf(s.B.Client.Act(t.Context(), "web", api.Start, 0)), api.Unreachable, "lacks acknowledged writes")
+	})
+}
 
-		spec, _ := specAfterFailover(s)
-		events, err := s.A.Journal.EventsAfter(0)
+// Neither host has a fencing device, so the replica cannot be outdated.
+func TestChangeFailsWhileAPartnerThatMissesItCannotBeFenced(t *testing.T) {
+	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
+		s := n.Site
+		s.A.ConfigureCluster(func(c *ha.ClusterConfig) { c.Mode = ha.ModeFence })
+		runProtected(s, specs.OnLeaseExpiryFreeze)
+		s.A.MustRun(agenttest.Spec("stopped", specs.ProtectRestart))
+		time.Sleep(2 * time.Second)
+		s.Must(s.A.Do("stopped", api.Stop))
+
+		s.CutLink("a", "b")
+		s.A.WantRefusal(s.A.Set("stopped", "locked: true", false), api.Unreachable, "is not fenced for a stopped guest")
+		s.A.WantRefusal(s.A.Set("web", "locked: true", false), api.Unreachable, "may be undone")
+	})
+}
+
+func TestEventNamesTheSettingsThatAFailoverHasUndone(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		runProtected(s, specs.OnLeaseExpiryFreeze)
+
+		s.Inject(agenttest.Isolation, "a")
+		s.A.WantRefusal(errorOf(s.A.Client.Rename(t.Context(), "web", "shop")), api.Unreachable, "may be undone")
+		specAfterFailover(s)
+
+		undone := s.A.Logged("operation-undone")
+		if len(undone) != 1 || !strings.HasSuffix(undone[0], "check these settings: name") {
+			t.Errorf("the events say %q", undone)
+		}
+	})
+}
+
+func TestRestartedAgentRemembersThatAStopIsUnconfirmed(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		runProtected(s, specs.OnLeaseExpiryFreeze)
+
+		s.Inject(agenttest.Isolation, "a")
+		s.Must(s.A.Do("web", api.Kill))
+		s.A.Restart()
+		removal, err := s.A.Client.RemoveVM(t.Context(), "web", true)
 		s.Must(err)
-		isReported := slices.ContainsFunc(events, func(e api.Event) bool { return e.Kind == "operation-undone" })
-		if !spec.Locked && !isReported {
-			t.Error("the failover has undone the change, and no event says so")
+
+		if !strings.Contains(strings.Join(removal.Warnings, ""), "may start it again") {
+			t.Errorf("the removal warns: %q", removal.Warnings)
 		}
 	})
 }
