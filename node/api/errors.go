@@ -31,6 +31,9 @@ func AsError(err error) *Error { return model.AsError(err) }
 // CauseWrongKey is the Error.Cause of a backup target whose key is wrong or missing.
 const CauseWrongKey = model.CauseWrongKey
 
+// CauseCancelled is the Error.Cause of a job that a user has cancelled.
+const CauseCancelled = model.CauseCancelled
+
 // ParseCode parses a code sent by another program. Unknown codes become Failed.
 func ParseCode(text string) Code { return model.ParseCode(text) }
 

@@ -51,6 +51,8 @@ type runningJob struct {
 	progress atomic.Pointer[any]
 	failure  atomic.Pointer[Error]
 	role     AccountRole // that starts such a job
+
+	isCancelledByUser atomic.Bool
 }
 
 type jobKey struct{}
@@ -95,6 +97,20 @@ func ReportJobProgress(ctx context.Context, update any) {
 	if job, ok := ctx.Value(jobKey{}).(*runningJob); ok {
 		job.progress.Store(&update)
 	}
+}
+
+// interruptionError explains the failure of a request whose context has ended. A client that has gone reads no answer.
+func interruptionError(ctx context.Context) *Error {
+	const hint = "It may have taken effect in part. `vmctl vm ls` shows the guests, and `vmctl events` what has happened."
+
+	job, isJob := ctx.Value(jobKey{}).(*runningJob)
+	switch {
+	case !isJob:
+		return Errorf(Unreachable, "the request was interrupted, because the agent is stopping")
+	case job.isCancelledByUser.Load():
+		return Errorf(Failed, "job %s was cancelled by a user", job.ID).WithHint(hint).WithCause(CauseCancelled)
+	}
+	return Errorf(Unreachable, "job %s was interrupted, because the agent is stopping", job.ID).WithHint(hint)
 }
 
 // CancelAll cancels the jobs of an agent that stops.
@@ -186,6 +202,7 @@ func (b *Backend) cancelJob(r request) (_ empty, err error) {
 	id := r.PathValue("id")
 	for _, job := range b.Jobs.snapshot() {
 		if job.ID == id {
+			job.isCancelledByUser.Store(true)
 			job.cancel()
 			return empty{}, nil
 		}

@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"math"
 	"net/http"
 	"sync"
@@ -40,8 +39,8 @@ func streamProgress[T any](b *Backend, w http.ResponseWriter, r *http.Request, w
 	switch {
 	case err != nil && !started.Load():
 		b.writeError(w, r, err)
-	case errors.Is(err, context.Canceled) && r.Context().Err() != nil:
-		emit(map[string]*Error{"error": Errorf(AsError(err).Code, "the job was cancelled, or the agent is stopping: %v", err)})
+	case err != nil && r.Context().Err() != nil:
+		emit(map[string]*Error{"error": interruptionError(r.Context())})
 	case err != nil:
 		emit(map[string]*Error{"error": AsError(err)}) // the error goes into the stream, because status 200 was already sent
 	default:

@@ -152,8 +152,8 @@ func (b *Backend) recoverPanics(next http.Handler) http.Handler {
 
 func (b *Backend) writeError(w http.ResponseWriter, r *http.Request, err error) {
 	e := AsError(err)
-	if r.Context().Err() != nil { // either the client is gone or the agent is stopping
-		e = Errorf(Unreachable, "%s %s: the client has gone, the job was cancelled, or the agent is stopping", r.Method, r.URL.Path)
+	if r.Context().Err() != nil {
+		e = interruptionError(r.Context())
 	}
 	if errors.Is(err, specs.ErrBadSpec) {
 		e = &Error{Code: Usage, Message: err.Error()}

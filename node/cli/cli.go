@@ -180,6 +180,9 @@ func reportError(err error, stderr io.Writer) int {
 	if e.Hint != "" {
 		fmt.Fprintf(stderr, "  %s\n", redact.Text(e.Hint))
 	}
+	if e.Cause == api.CauseCancelled {
+		return exitInterrupted
+	}
 	if code, known := exitCodes[e.Code]; known {
 		return code
 	}

@@ -34,6 +34,9 @@ type Error struct {
 // CauseWrongKey is the Error.Cause of a backup target whose key is wrong or missing.
 const CauseWrongKey = "wrong-key"
 
+// CauseCancelled is the Error.Cause of a job that a user has cancelled.
+const CauseCancelled = "cancelled"
+
 // Error returns the message, followed by the hint on a second line.
 func (e *Error) Error() string {
 	if e.Hint == "" {
