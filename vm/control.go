@@ -133,6 +133,7 @@ func (m *Machine) Shutdown(ctx context.Context, timeout time.Duration) (Shutdown
 		return ShutdownByGuest, nil
 	}
 	if ctx.Err() != nil {
+		m.unmarkStopRequested()
 		return "", fmt.Errorf("shut down guest %q: %w", m.Spec().Name, ctx.Err())
 	}
 	// Ask the guard to send SIGTERM to QEMU. QEMU may hang, for example on a write to the peer's

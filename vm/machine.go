@@ -65,18 +65,17 @@ type Machine struct {
 	images   discardableImages
 	attached attachedReads
 
-	broadcaster     eventBroadcaster[Event]
-	exclusive       chan struct{} // the lock of WithRunStateLock: receive to lock, send to unlock
-	failureReason   atomic.Value  // the ExitReason passed to KillWithExitReason, or nil
-	onlyLacksSpace  atomic.Bool   // every error that has paused the guest was a lack of space or quota
-	guardMayResume  atomic.Bool   // the guard may still be undoing a pause that was never ended
-	stopRequested   chan struct{} // closed once this agent has requested a stop
-	stopRequestOnce chan struct{} // holds one value; the caller that receives it closes stopRequested
-	closing         chan struct{}
-	closeOnce       chan struct{} // holds one value; the Close call that receives it closes the channel named closing
-	watcherDone     chan struct{} // closed when the goroutine that watches QEMU's events has returned
-	done            chan struct{} // closed when QEMU has exited and exit is set
-	exit            Exit
+	broadcaster    eventBroadcaster[Event]
+	exclusive      chan struct{} // the lock of WithRunStateLock: receive to lock, send to unlock
+	failureReason  atomic.Value  // the ExitReason passed to KillWithExitReason, or nil
+	onlyLacksSpace atomic.Bool   // every error that has paused the guest was a lack of space or quota
+	guardMayResume atomic.Bool   // the guard may still be undoing a pause that was never ended
+	stopRequested  chan struct{} // holds a value while this agent wants the guest to stop
+	closing        chan struct{}
+	closeOnce      chan struct{} // holds one value; the Close call that receives it closes the channel named closing
+	watcherDone    chan struct{} // closed when the goroutine that watches QEMU's events has returned
+	done           chan struct{} // closed when QEMU has exited and exit is set
+	exit           Exit
 
 	pausedAt atomic.Pointer[time.Time] // set by WatchPauses; nil while the guest runs
 }
@@ -88,7 +87,7 @@ type Machine struct {
 func NewMachine(p Platform, s specs.Spec, l Layout, guardConn Guard) *Machine {
 	m := &Machine{
 		platform: p, layout: l, log: p.Log.With("vm", s.Name), guard: guardConn,
-		exclusive: newToken(), stopRequested: make(chan struct{}), stopRequestOnce: newToken(),
+		exclusive: newToken(), stopRequested: make(chan struct{}, 1),
 		closing: make(chan struct{}), closeOnce: newToken(), watcherDone: make(chan struct{}), done: make(chan struct{}),
 	}
 	m.spec.Store(&s)
@@ -232,8 +231,15 @@ func (m *Machine) stoppedError() error { return fmt.Errorf("guest %q: %w", m.Spe
 // failure.
 func (m *Machine) markStopRequested() {
 	select {
-	case <-m.stopRequestOnce:
-		close(m.stopRequested)
+	case m.stopRequested <- struct{}{}:
+	default:
+	}
+}
+
+// unmarkStopRequested is for a guest that may run on, so that a later crash is reported as one.
+func (m *Machine) unmarkStopRequested() {
+	select {
+	case <-m.stopRequested:
 	default:
 	}
 }

@@ -41,7 +41,8 @@ type Outcome struct {
 	// LacksPrerequisite is set if the guest is lost because its partner lacks something that it needs.
 	LacksPrerequisite bool
 
-	brief string // Reason without quoted errors and advice, if it has any
+	brief      string // Reason without quoted errors and advice, if it has any
+	isIntended bool   // a user has asked for the risk, so it raises no alarm
 }
 
 // Without returns the outcome of a failure for each guest, sorted by name.
@@ -84,6 +85,10 @@ func (g subject) decide(f Failure) Outcome {
 	switch {
 	case g.OwnerSilent:
 		return lost(StaysDown, g.Down).withBrief(g.DownBrief)
+	case g.IsStopping && g.hasLevel() && onOwner && f.Part == Power:
+		o := lost(StaysDown, "it still runs after its stop, so it would not fail over")
+		o.isIntended = true
+		return o
 	case !g.Run && g.awaitedUpgrade() != "" && g.hasLevel() && onOwner && (f.Part == Power || f.Part == Disk && g.OlderHost != ""):
 		// Counting it would keep the site unprotected for the whole of a rolling upgrade.
 		return survives(StaysDown, "it is stopped, and stopped guests are protected only once "+g.awaitedUpgrade()+" is upgraded")

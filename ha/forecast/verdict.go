@@ -98,14 +98,11 @@ func describeOutage(atRisk []Guest) string {
 func describeProtection(guests []Guest) string {
 	var running, stopped int
 	var unflushed, older string
-	var stopping []string
 	var pools []string
 	for _, g := range guests {
 		switch {
 		case g.Run:
 			running++
-		case g.IsStopping:
-			stopping = append(stopping, g.Name)
 		case g.awaitedUpgrade() != "":
 			older = cmp.Or(older, g.awaitedUpgrade())
 		default:
@@ -124,11 +121,6 @@ func describeProtection(guests []Guest) string {
 		parts = append(parts, "1 stopped guest can be started on its partner")
 	} else if stopped > 1 {
 		parts = append(parts, fmt.Sprintf("%d stopped guests can be started on their partners", stopped))
-	}
-	if len(stopping) == 1 {
-		parts = append(parts, stopping[0]+" still runs after its stop, so it would not fail over")
-	} else if len(stopping) > 1 {
-		parts = append(parts, fmt.Sprintf("%d guests still run after their stops, so they would not fail over", len(stopping)))
 	}
 	text := cmp.Or(strings.Join(parts, ", and "), "no protected guest runs")
 	if unflushed != "" {
@@ -156,6 +148,10 @@ type Watch struct {
 func (w *Watch) Alarm(now time.Time, risks []Outcome, isStanding bool) string {
 	since, text := map[string]time.Time{}, ""
 	for _, risk := range risks {
+		if risk.isIntended {
+			continue
+		}
+
 		began, seen := w.since[risk.Guest]
 		if !seen {
 			began = now
@@ -164,8 +160,9 @@ func (w *Watch) Alarm(now time.Time, risks []Outcome, isStanding bool) string {
 			text = risk.Sentence()
 		}
 	}
-	if w.since = since; text != "" && len(risks) > 1 {
-		return fmt.Sprintf("%d guests would not survive a single failure; %s", len(risks), text)
+	w.since = since
+	if text != "" && len(since) > 1 {
+		return fmt.Sprintf("%d guests would not survive a single failure; %s", len(since), text)
 	}
 	return text
 }

@@ -26,7 +26,7 @@ func TestNoProtectorOutlivesItsMachine(t *testing.T) {
 		}
 		role, yield := context.WithCancelCause(t.Context())
 		yield(errYielded)
-		g.supervisor.supervise(role, m, lastStart{})
+		g.supervisor.supervise(role, m, lastStart{}, g.Power)
 		if g.State().Protector() != nil {
 			t.Error("the protector outlived its machine")
 		}

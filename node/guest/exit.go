@@ -8,6 +8,7 @@ import (
 	"vmctl/ha"
 	"vmctl/ha/scheduler"
 	"vmctl/node/events"
+	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/vm"
 )
@@ -27,7 +28,6 @@ type exitHandler struct {
 // desiredState is what an exitHandler needs of *Power.
 type desiredState interface {
 	SetShouldRun(ctx context.Context, shouldRun bool) error
-	hasAbandonedShutdown(m *state.Machine) bool
 }
 
 // snapshotRollback is what an exitHandler needs of the Agent.
@@ -42,6 +42,7 @@ func (eh *exitHandler) handleExit(ctx context.Context, m *state.Machine, attempt
 	defer func() { eh.planner.Submit(plannerEvent) }()
 	st := g.State()
 	name, record := st.Record().Spec.Name, eh.journal.Record
+	hasShutDown := exit.Reason == vm.ExitStopped || exit.Reason == vm.ExitShutdown
 	switch {
 	case !st.IsOwner():
 		severity := events.Warning
@@ -55,7 +56,11 @@ func (eh *exitHandler) handleExit(ctx context.Context, m *state.Machine, attempt
 	case !st.Record().Run:
 		record(events.Info, "guest-stopped", name, fmt.Sprintf("%s stopped: %s", name, exit))
 		return
-	case exit.Reason == vm.ExitStopped && eh.power.hasAbandonedShutdown(m):
+	case hasShutDown && st.LocalState().AfterShutdown == records.StaysStopped:
+		record(events.Info, "guest-stopped", name, name+" has shut down for a stop that was interrupted, and stays stopped")
+		eh.storeStop(ctx)
+		return
+	case hasShutDown && st.LocalState().AfterShutdown == records.StartsAgain:
 		record(events.Warning, "guest-restart", name, name+" has shut down for a command that was cancelled, and starts again")
 		return
 	}
@@ -95,8 +100,13 @@ func (eh *exitHandler) handleExit(ctx context.Context, m *state.Machine, attempt
 	}
 	record(severity, "guest-ended", name, fmt.Sprintf("%s stopped (%s) and stays stopped: %s", name, exit, reason))
 	g.MarkFailed(reason)
-	if err := eh.power.SetShouldRun(context.WithoutCancel(ctx), false); err != nil {
-		g.Log.Error("cannot store that the guest has stopped", "error", err)
+	eh.storeStop(ctx)
+}
+
+func (eh *exitHandler) storeStop(ctx context.Context) {
+	err := eh.power.SetShouldRun(context.WithoutCancel(ctx), false)
+	if err != nil {
+		eh.guest.Log.Error("cannot store that the guest has stopped", "error", err)
 	}
 }
 

@@ -142,7 +142,7 @@ func (g *Guest) runAsOwner(ctx context.Context) {
 			g.Starter.handleStartError(err)
 			continue
 		}
-		g.supervisor.supervise(roleCtx, m, g.Starter.lastStart())
+		g.supervisor.supervise(roleCtx, m, g.Starter.lastStart(), g.Power)
 	}
 }
 

@@ -28,7 +28,7 @@ type Power struct {
 	alarms   *events.Alarms
 	lifetime agentLifetime
 
-	abandonedShutdown atomic.Pointer[state.Machine] // the QEMU whose shutdown was requested, but not waited for
+	isStopAbandoned atomic.Bool // a stop has failed, and a stopWithdrawer has not seen that yet
 }
 
 // checkpointDropper is what Power needs of *replication.Primary.
@@ -39,20 +39,17 @@ type checkpointDropper interface {
 // ShutDown asks the guest to power off, and ends its QEMU after the timeout. It uses both the guest agent and the power
 // button, because a guest may lack the first, and Windows often ignores the second.
 func (pw *Power) ShutDown(ctx context.Context, m *state.Machine, timeout time.Duration) (vm.ShutdownResult, error) {
+	if pw.guest.ShouldRun() { // this agent may be gone when the guest obeys
+		pw.noteAfterShutdown(records.StartsAgain)
+	}
+
 	if m.GuestClockSyncer != nil {
 		stopAsking := task.Start(ctx, func(ctx context.Context) { pw.keepAskingForShutdown(ctx, m) })
 		defer stopAsking()
 	}
 
-	result, err := m.Shutdown(ctx, timeout)
-	if err != nil {
-		pw.abandonedShutdown.Store(m)
-	}
-	return result, err
+	return m.Shutdown(ctx, timeout)
 }
-
-// hasAbandonedShutdown reports whether a command has asked the guest in a QEMU to shut down, and has not waited for that.
-func (pw *Power) hasAbandonedShutdown(m *state.Machine) bool { return pw.abandonedShutdown.Load() == m }
 
 // keepAskingForShutdown repeats the request until the guest agent accepts it. The guest may be booting, or frozen for a snapshot.
 func (pw *Power) keepAskingForShutdown(ctx context.Context, m *state.Machine) {
@@ -101,6 +98,9 @@ func (pw *Power) SetShouldRun(ctx context.Context, shouldRun bool) error {
 		return err
 	}
 
+	if pw.IsAskedToStop() {
+		pw.noteAfterShutdown(records.StartsAgain)
+	}
 	pw.dropCheckpointBeforeStart(ctx)
 	return pw.storeDesiredState(ctx, true)
 }

@@ -33,10 +33,13 @@ type supervisor struct {
 // supervise runs the background tasks of a running guest until QEMU exits or ctx is done. If ctx
 // ended because this node lost ownership, the guest is killed. If the agent is stopping, the guest
 // keeps running.
-func (sv *supervisor) supervise(ctx context.Context, m *state.Machine, start lastStart) {
+func (sv *supervisor) supervise(ctx context.Context, m *state.Machine, start lastStart, power *Power) {
 	g := sv.guest
 	began := time.Now()
 	sv.restorer.forgetRetained()
+	if !m.StartedByPreviousAgent {
+		power.noteAfterShutdown("") // the request was for an earlier QEMU
+	}
 	m.GuestClockSyncer = sv.newClockSyncer(m, start.attempt)
 	m.Connections.Store(sv.newConnectionWatch(m, m.ResumedConnections != nil))
 	g.ResetOutputGate(m.StartedByPreviousAgent)
@@ -74,6 +77,8 @@ func (sv *supervisor) supervise(ctx context.Context, m *state.Machine, start las
 	tasks.Go(func() { sv.watchConnections(tasksCtx, m) })
 	tasks.Go(func() { sv.confirmAdoptedFailover(tasksCtx, m) })
 	tasks.Go(func() { sv.lease.maintainLeaseRecord(tasksCtx) })
+	stops := stopWithdrawer{power: power, machine: m, steps: sv.lease.steps, journal: sv.journal}
+	tasks.Go(func() { stops.run(tasksCtx) })
 	tasks.Go(func() { sv.secondary.CleanUpAfterFailover(tasksCtx) })
 	select {
 	case <-m.Done():

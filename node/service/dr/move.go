@@ -370,14 +370,10 @@ func (s *Service) finishMove(ctx context.Context, g *guest.Guest, op storedMove)
 	return true, err
 }
 
-func (s *Service) undoMove(ctx context.Context, g *guest.Guest, op storedMove) (err error) {
-	if !op.Params.Starts || g.ShouldRun() || s.CheckHeld(g.ID) != nil {
+// undoMove starts the guest again. One that still runs starts again if it obeys the request to shut down.
+func (s *Service) undoMove(ctx context.Context, g *guest.Guest, op storedMove) error {
+	if !op.Params.Starts || (g.ShouldRun() && !g.Power.IsAskedToStop()) || s.CheckHeld(g.ID) != nil {
 		return nil
-	}
-	if g.IsRunning() { // it has been asked to shut down, and may do so at any moment
-		if _, err = s.Power.Act(ctx, g.ID, api.Stop, api.LifecycleOptions{Bound: op.Params.StopTimeout}); err != nil && g.IsRunning() {
-			return err
-		}
 	}
 	return g.Step(func() error {
 		err := s.Power.StartGuest(ctx, g, true)

@@ -151,7 +151,7 @@ func (p *Power) actInStep(ctx context.Context, g *guest.Guest, op *guest.Operati
 
 // start sets the guest's desired state to "running" and waits until the guest runs.
 func (p *Power) start(ctx context.Context, g *guest.Guest, op *guest.Operation, force bool) (warnings []string, err error) {
-	if g.IsRunning() && g.ShouldRun() { // a running guest that is meant to stop may be started, which cancels the stop
+	if g.IsRunning() && !g.Power.IsAskedToStop() { // a start cancels an interrupted stop
 		return nil, api.Errorf(api.Conflict, "start %s: it is running", g.Name())
 	}
 	if err := p.capacity.CheckNodeAcceptsGuests("start", g.Name()); err != nil {
@@ -279,6 +279,18 @@ func (p *Power) shutDown(ctx context.Context, g *guest.Guest, m *state.Machine, 
 	return []string{text}, nil
 }
 
+// shutDownOrGiveUp is like shutDown, but leaves a guest running that needs longer.
+func shutDownOrGiveUp(ctx context.Context, g *guest.Guest, m *state.Machine, timeout time.Duration) (warnings []string, _ error) {
+	waiting, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+
+	_, err := g.Power.ShutDown(waiting, m, 2*timeout)
+	if ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded) {
+		return nil, fmt.Errorf("%s has not shut down within %s, so it keeps running, and starts again if it does", g.Name(), timeout)
+	}
+	return nil, err
+}
+
 func (p *Power) kill(ctx context.Context, g *guest.Guest) (warnings []string, _ error) {
 	return p.bringDown(ctx, g, "kill", func(ctx context.Context, m *state.Machine) error { return m.Kill(ctx) })
 }
@@ -302,10 +314,14 @@ func (p *Power) bringDown(ctx context.Context, g *guest.Guest, verb string, term
 		return nil, err
 	}
 	warnings, err = g.Power.OrderStop(ctx)
-	if err != nil {
-		return nil, err
+	if err == nil {
+		err = endQEMU(ctx, g, verb, terminate)
 	}
-	return warnings, endQEMU(ctx, g, verb, terminate)
+	if err != nil {
+		g.Power.AbandonStop()
+		g.Lease.MarkLeaseRecordStale() // it may be the only record that has the stop
+	}
+	return warnings, err
 }
 
 // cancelStartAfterRestore keeps a restore that is in progress from undoing a stop, which is the user's later wish.

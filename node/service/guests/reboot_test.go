@@ -97,7 +97,8 @@ func TestAbandonedShutdownDoesNotLeaveTheGuestOff(t *testing.T) {
 		defer cancel()
 		_, _ = g.Power.ShutDown(ctx, m, time.Minute)
 
-		m.KillNow()
+		n.QEMU.OnPowerButton = nil
+		n.Must(errorOf(m.Shutdown(t.Context(), time.Minute)))
 		time.Sleep(time.Second)
 		wantBoots(n, 2)
 	})

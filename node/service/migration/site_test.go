@@ -2,6 +2,7 @@ package migration_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -45,19 +46,12 @@ func TestEitherHostStartsTheSiteAfterItsShutdown(t *testing.T) {
 	}
 }
 
-// startAndInterruptStop returns a guest that still runs, but is meant to stop.
-func startAndInterruptStop(t *testing.T, s *agenttest.Site, level string) (id string) {
+// startAndOrderStop returns a guest that still runs, but is meant to stop.
+func startAndOrderStop(t *testing.T, s *agenttest.Site, level string) (id string) {
 	id = s.A.MustRun(agenttest.Spec("web", level))
 	time.Sleep(2 * time.Second)
-	s.A.QEMU.OnPowerButton = func() bool { return false }
 
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	_, err := s.A.Client.Act(ctx, "web", api.Stop, time.Hour)
-	if err == nil {
-		t.Fatal("the guest has stopped")
-	}
-
+	s.Must(s.A.Guests.Get(id).Power.SetShouldRun(t.Context(), false))
 	time.Sleep(time.Second)
 	return id
 }
@@ -65,7 +59,7 @@ func startAndInterruptStop(t *testing.T, s *agenttest.Site, level string) (id st
 func TestGuestThatIsShuttingDownIsNotMigrated(t *testing.T) {
 	for _, level := range []string{specs.ProtectNone, specs.ProtectRestart, specs.ProtectResume} {
 		agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
-			id := startAndInterruptStop(t, s, level)
+			id := startAndOrderStop(t, s, level)
 
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
@@ -78,7 +72,7 @@ func TestGuestThatIsShuttingDownIsNotMigrated(t *testing.T) {
 
 func TestDrainDoesNotKillAGuestThatIsShuttingDown(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
-		id := startAndInterruptStop(t, s, specs.ProtectResume)
+		id := startAndOrderStop(t, s, specs.ProtectResume)
 
 		result, err := s.A.Client.Maintenance(t.Context(), true)
 		s.Must(err)
@@ -109,21 +103,27 @@ func TestMigrationToAThirdHostWaitsForTheLease(t *testing.T) {
 
 func TestGuestThatIsShuttingDownIsNotDrilled(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
-		startAndInterruptStop(t, s, specs.ProtectResume)
+		startAndOrderStop(t, s, specs.ProtectResume)
 
 		_, err := s.A.Client.Drill(t.Context(), "web", api.DrillOptions{})
 		s.A.WantRefusal(err, api.Conflict, "has not stopped yet")
 	})
 }
 
-func TestStatusDoesNotCallAGuestStoppedThatIsShuttingDown(t *testing.T) {
+func TestGuestThatIsShuttingDownIsNotProtectedButRaisesNoAlarm(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
-		startAndInterruptStop(t, s, specs.ProtectResume)
+		startAndOrderStop(t, s, specs.ProtectResume)
+		time.Sleep(time.Minute)
 
 		status, err := s.B.Client.Status(t.Context())
 		s.Must(err)
-		if status.Summary != "web still runs after its stop, so it would not fail over" {
-			t.Errorf("the summary is %q", status.Summary)
+		if status.Protected || !strings.HasSuffix(status.Summary, "web still runs after its stop, so it would not fail over") {
+			t.Errorf("protected: %t, and the summary is %q", status.Protected, status.Summary)
+		}
+
+		alarms := append(s.A.ActiveAlarmKinds(), s.B.ActiveAlarmKinds()...)
+		if len(alarms) > 0 {
+			t.Errorf("a slow shutdown raises %q", alarms)
 		}
 	})
 }

@@ -1,0 +1,86 @@
+package guest
+
+import (
+	"context"
+
+	"vmctl/node/events"
+	"vmctl/node/operation"
+	"vmctl/node/records"
+	"vmctl/node/state"
+	"vmctl/vm/wait"
+)
+
+// A guest that is meant to stop does not fail over. If nobody waits for its shutdown any more, it may ignore the request for
+// good, or still be saving. So it is not killed, but meant to run again, and stays stopped if it does shut down.
+
+// AbandonStop withdraws a stop whose command has failed, if the guest still runs.
+func (pw *Power) AbandonStop() {
+	pw.isStopAbandoned.Store(true)
+	pw.guest.WakeWaiters()
+}
+
+// IsAskedToStop reports whether the guest runs, but would stay stopped if it shut down now.
+func (pw *Power) IsAskedToStop() bool {
+	now := pw.guest.State()
+	return now.IsRunning() && (!now.ShouldRun() || now.LocalState().AfterShutdown == records.StaysStopped)
+}
+
+// stopWithdrawer withdraws the abandoned stops of one QEMU.
+type stopWithdrawer struct {
+	power   *Power
+	machine *state.Machine
+	steps   *stepLock
+	journal *events.Journal
+}
+
+func (sw stopWithdrawer) run(ctx context.Context) {
+	pw, g := sw.power, sw.power.guest
+	if sw.machine.StartedByPreviousAgent { // its commands have ended with it
+		pw.isStopAbandoned.Store(true)
+	}
+
+	for g.Await(ctx, func(*state.State) bool { return pw.isStopAbandoned.Load() }) == nil {
+		pw.isStopAbandoned.Store(false)
+		if g.ShouldRun() {
+			continue
+		}
+
+		err := sw.steps.runUnlessCancelled(ctx, func() error { return sw.withdraw(ctx) })
+		if err != nil && wait.Sleep(ctx, leaseRecordRetryInterval) {
+			g.Log.Warn("cannot withdraw an interrupted stop; retrying", "error", err)
+			pw.isStopAbandoned.Store(true)
+		}
+	}
+}
+
+// withdraw must be called within a step, so that no stop is in progress.
+func (sw stopWithdrawer) withdraw(ctx context.Context) error {
+	pw, g := sw.power, sw.power.guest
+	_, hasExited := sw.machine.Exited()
+	if hasExited || g.ShouldRun() || g.OwnedOperations().Has(operation.OfKind(operation.Remove)) {
+		return nil
+	}
+
+	pw.noteAfterShutdown(records.StaysStopped)
+	err := pw.storeDesiredState(ctx, true)
+	if err != nil {
+		return err
+	}
+
+	text := "the stop of " + g.Name() + " was interrupted; it keeps running with its protection, and stays stopped if it still shuts down"
+	sw.journal.Record(events.Warning, "operation-undone", g.Name(), text)
+	return nil
+}
+
+// noteAfterShutdown only logs a failure, which must not keep a host from shutting its guests down.
+func (pw *Power) noteAfterShutdown(next records.AfterShutdown) {
+	g := pw.guest
+	if g.State().LocalState().AfterShutdown == next {
+		return
+	}
+
+	err := g.UpdateLocalState(func(local *records.LocalState) { local.AfterShutdown = next })
+	if err != nil {
+		g.Log.Warn("cannot store what follows the guest's shutdown", "error", err)
+	}
+}
