@@ -72,7 +72,7 @@ var featureNames = map[cpuidRegister]map[int]string{
 	},
 	{7, 0, "EDX"}:           {10: "md-clear", 26: "spec-ctrl", 27: "stibp", 29: specs.ArchCapabilities, 31: "ssbd"},
 	{0xd, 1, "EAX"}:         {0: "xsaveopt"},
-	{0x80000001, -1, "ECX"}: {0: "lahf-lm", 5: "abm", 8: "3dnowprefetch"},
+	{0x80000001, -1, "ECX"}: {0: "lahf-lm", 2: "svm", 5: "abm", 8: "3dnowprefetch"},
 	{0x80000001, -1, "EDX"}: {27: "rdtscp"},
 	{6, -1, "EAX"}:          {2: "arat"},
 	{0x80000008, -1, "EBX"}: {12: "ibpb", 14: "ibrs", 15: "amd-stibp", 24: "amd-ssbd", 25: "virt-ssbd"},

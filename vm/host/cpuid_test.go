@@ -114,7 +114,8 @@ func TestFeatureNames(t *testing.T) {
 	}
 
 	all = append(all, others...)
-	if want := slices.Sorted(slices.Values(specs.TrackedCPUFeatures())); !slices.Equal(slices.Sorted(slices.Values(all)), want) {
+	tracked := append(specs.TrackedCPUFeatures(), "svm", "tsc-deadline") // existing guests may have seen these two
+	if want := slices.Sorted(slices.Values(tracked)); !slices.Equal(slices.Sorted(slices.Values(all)), want) {
 		t.Errorf("the CPUID bits define the features %q, but the levels use %q", all, want)
 	}
 }

@@ -42,7 +42,8 @@ func (s Spec) withPhysBitsAndHyperV(h HostInfo) Spec {
 		return s
 	}
 	t := h.cpuTarget(s.Accel)
-	if s.CPU = t.LimitPhysBits(s.CPU); s.OS == OSWindows {
+	s.CPU = t.LimitPhysBits(t.withoutSVM(s.CPU))
+	if s.OS == OSWindows {
 		s.CPU = t.AddHyperVFlags(s.CPU)
 	}
 	return s
@@ -112,6 +113,22 @@ func (s Spec) CheckAutoCPUModelResolvable(host Host) error {
 	return f.Err(s.Name)
 }
 
+// noSVM is the flag that hides AMD's virtualization from a guest, which is QEMU's default under KVM. Ubuntu's builds
+// turn svm on, and a guest that has seen it cannot resume on a host that does not.
+const noSVM = "-svm"
+
+// withoutSVM adds noSVM to a model, unless the user has chosen or no host is known to have svm.
+func (t clusterCPUs) withoutSVM(cpuModel string) string {
+	parts := strings.Split(cpuModel, ",")
+	passesHostThrough := parts[0] == "host" || parts[0] == "max"
+	isChosen := slices.ContainsFunc(parts[1:], func(flag string) bool { return propertyOf(flag) == "svm" })
+	hasAMD := slices.ContainsFunc(t.Hosts, func(s CPUSupport) bool { return s.FeaturesKnown() && s.Vendor != vendorIntel })
+	if passesHostThrough || isChosen || !hasAMD {
+		return cpuModel
+	}
+	return cpuModel + "," + noSVM
+}
+
 // defaultPhysBits is the physical address width that QEMU gives a guest on any host. Many small
 // servers have only 39 bits. A guest with 40 bits fails there, because newer firmware maps PCI
 // devices at the top of the guest's address space.
@@ -158,7 +175,9 @@ func setsHostPhysBits(cpuModel string) bool {
 // merely repeats a request, as `vmctl apply` does. Only AutoCPU, or the flag itself, adds the flag alone.
 func KeepStoredModel(stored, requested, chosen string) string {
 	choosesAnew := requested == "" || strings.EqualFold(requested, AutoCPU) || setsHostPhysBits(requested)
-	if !choosesAnew && withoutUnaskedFlags(chosen, stored, requested) == stored {
+	repeated := withoutUnaskedFlags(chosen, stored, requested)
+	isSame := repeated == stored || repeated == strings.Replace(stored, ","+tscDeadline, "", 1)
+	if !choosesAnew && isSame {
 		return stored
 	}
 	return chosen

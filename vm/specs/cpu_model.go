@@ -205,7 +205,8 @@ func DescribeCPUModel(model string) string {
 	for _, l := range cpuLevels[:index+1] {
 		features = slices.DeleteFunc(features, func(f string) bool { return slices.Contains(l.adds, f) })
 	}
-	features = append(features, slices.DeleteFunc(others, func(flag string) bool { return isHyperV(flag) || flag == ignoreHostPhysBits })...)
+	others = slices.DeleteFunc(others, func(flag string) bool { return isHyperV(flag) || flag == ignoreHostPhysBits || flag == noSVM })
+	features = append(features, others...)
 	if HasHyperVFlags(model) {
 		features = append(features, "Hyper-V enlightenments")
 	}

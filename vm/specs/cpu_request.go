@@ -13,9 +13,9 @@ func (s Spec) HasCPUChosenFor(requested string) bool {
 	}
 
 	least := clusterCPUs{}.ExpandModel(requested)
-	optional := []string{ignoreHostPhysBits}
+	optional := []string{ignoreHostPhysBits, noSVM}
 	if least != requested {
-		optional = append(optional, "vendor="+vendorIntel)
+		optional = append(optional, "vendor="+vendorIntel, tscDeadline)
 		for _, feature := range slices.Concat(cryptoFeatures, mitigationFeatures, allSpeedFlags()) {
 			optional = append(optional, "+"+feature)
 		}

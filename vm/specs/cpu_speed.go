@@ -11,10 +11,14 @@ const ArchCapabilities = "arch-capabilities"
 // HyperVAVIC is the enlightenment without which hv-synic turns the host's APICv or AVIC off. It slows a host that has neither.
 const HyperVAVIC = "hv-avic"
 
+// tscDeadline is no speed feature. On a host whose TSC is slower and cannot be scaled, the timers of a resumed guest
+// would be late until it reboots. Existing guests keep the flag, because they could not resume without it.
+const tscDeadline = "+tsc-deadline"
+
 // These lists have only names that every supported QEMU knows. QEMU refuses any other, also in the restore of a backup.
 var (
 	// speedFeatures spare a KVM guest exits, system calls or slower code.
-	speedFeatures = []string{"fsgsbase", "erms", "rdtscp", "tsc-deadline", "arat", "rdrand", "adx", "3dnowprefetch"}
+	speedFeatures = []string{"fsgsbase", "erms", "rdtscp", "arat", "rdrand", "adx", "3dnowprefetch"}
 	// ArchCapabilityBits tell a guest which mitigations an Intel CPU does not need, and that it has enhanced IBRS.
 	// taa-no and skip-l1dfl-vmentry help only with TSX or nested guests, and KVM withdraws them when an update or a kernel
 	// option turns TSX or the L1D flush off. A guest that depended on them would no longer resume on that host.
@@ -52,7 +56,7 @@ func (t clusterCPUs) commonEnlightenments() string {
 func withoutUnaskedFlags(chosen, stored, requested string) string {
 	known := strings.Split(stored+","+requested, ",")
 	flags := slices.DeleteFunc(strings.Split(chosen, ","), func(flag string) bool {
-		isRecent := flag == ignoreHostPhysBits || slices.Contains(allSpeedFlags(), propertyOf(flag))
+		isRecent := flag == ignoreHostPhysBits || flag == noSVM || slices.Contains(allSpeedFlags(), propertyOf(flag))
 		return isRecent && !slices.Contains(known, flag)
 	})
 	return strings.Join(flags, ",")
