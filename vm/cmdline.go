@@ -40,6 +40,8 @@ type StartOptions struct {
 	NoVhost bool
 	// NoSATATrim overrides Spec.SATATrim. Start sets it if this host's QEMU could hang in a TRIM.
 	NoSATATrim bool
+	// PPI gives the TPM its Physical Presence Interface. Start sets it if this host's QEMU cannot do without.
+	PPI bool
 	// GenerationID is the VM generation ID, for a guest that has the device. Empty means a random one. QEMU cannot change it
 	// later, and announces it to the guest when it loads a state.
 	GenerationID string

@@ -58,11 +58,12 @@ func diskDeviceArguments(s specs.Spec, i int, l Layout, o StartOptions) []string
 			line = append(line, "-machine", "smm=on", "-global", "driver=cfi.pflash01,property=secure,value=on")
 		}
 		return line
-	case specs.BusTPM: // use tpm-tis without the Physical Presence Interface (PPI); tpm-crb and PPI have RAM that a saved device state omits
-		return []string{
+	case specs.BusTPM:
+		backend := []string{
 			"-chardev", "socket,id=swtpm,path=" + escapeOption(l.tpmRelaySocket()),
-			"-tpmdev", "emulator,id=tpm0,chardev=swtpm", "-device", "tpm-tis,tpmdev=tpm0,ppi=off",
+			"-tpmdev", "emulator,id=tpm0,chardev=swtpm",
 		}
+		return append(backend, tpmDeviceArguments(o)...)
 	case specs.BusSATA:
 		// QEMU before 10.0.10 hangs if it drains the disk during a TRIM, and protection drains it often.
 		if s.Protection.Level != specs.ProtectNone && (!s.HasSATATrim() || o.NoSATATrim) {

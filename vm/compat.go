@@ -84,7 +84,8 @@ func LoadCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardw
 	if state.OffersSATATrim && !env.Host.offersSATATrim(hardware) {
 		return fmt.Errorf("%w: this QEMU may hang in a TRIM on a SATA disk; upgrade it, or set --sata-trim=false", ErrQEMUIncompatible)
 	}
-	if bytes.Contains(state.Devices, slirpSectionName) {
+	hasUserNIC := slices.ContainsFunc(hardware.NICs, func(n specs.NIC) bool { return n.Type == specs.NICUser })
+	if !hasUserNIC && bytes.Contains(state.Devices, slirpSectionName) {
 		// The state comes from a peer that runs vmctl 0.1.0, which gives every NIC of its test QEMU
 		// user networking. Use the same NICs here so that the state loads.
 		hardware.NICs = slices.Clone(hardware.NICs)
@@ -151,7 +152,7 @@ func NewQEMUDryRunChecker(env QEMUCompatCheckEnv, installed *InstalledQEMU) *QEM
 // already passed. It returns QEMU's reason for refusing to start, or nil if QEMU started or the
 // check was inconclusive.
 func (s *QEMUDryRunChecker) Check(ctx context.Context, spec specs.Spec) error {
-	hardware := specs.HardwareOnlySpec(spec.WithBootableMachine(s.env.Host))
+	hardware := s.env.BootHardware(spec)
 	id, err := s.installed.DeviceStateCompatFingerprint()
 	if err != nil {
 		return nil
@@ -163,10 +164,10 @@ func (s *QEMUDryRunChecker) Check(ctx context.Context, spec specs.Spec) error {
 	if known {
 		return nil
 	}
-	err = withCompatMachine(ctx, s.env, hardware, StartOptions{Paused: true, NoHostNetwork: true}, func(context.Context, *compatMachine) error { return nil })
-	if errors.Is(err, ErrQEMUIncompatible) {
-		reason := strings.TrimPrefix(err.Error(), ErrQEMUIncompatible.Error()+": ") // that error's text is about loading a state, which this check does not do
-		return errors.New(strings.ReplaceAll(reason, "qemu-system-x86_64: ", ""))
+	err = s.env.DryRun(ctx, hardware)
+	var refusal *HardwareRefusedError
+	if errors.As(err, &refusal) {
+		return err
 	}
 	if err == nil {
 		s.mu.Lock()
@@ -250,6 +251,7 @@ func withCompatMachine(
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	env.Host.VGAROM, o.NoKernel = "", true // neither is needed, because this QEMU never boots
+	o.PPI = env.Host.forcesPPI(hardware)
 	line := Cmdline(hardware, m.layout, env.Host, o)
 	if env.StartTrial != nil {
 		m.monitor, err = env.StartTrial(line)

@@ -246,3 +246,13 @@ func TestInstalledQEMUIdentity(t *testing.T) {
 		t.Errorf("after a change in place: %q, %v", third, err)
 	}
 }
+
+func TestCompatCheckOfUserNICBesideMultiqueue(t *testing.T) {
+	env := newCompatEnv(t)
+	spec := specs.Spec{Memory: 32 * specs.MiB, Queues: 2, Vhost: new(true), NICs: []specs.NIC{{Bridge: "br0"}, {Type: specs.NICUser}}}
+	hardware := specs.HardwareOnlySpec(spec.WithDefaults(env.Host))
+
+	state, err := SaveCrossHostCompatState(t.Context(), env, hardware)
+	must(t, err)
+	must(t, LoadCrossHostCompatState(t.Context(), env, hardware, state))
+}

@@ -26,12 +26,13 @@ type deviceStateSaver struct {
 	flash *uefiFlash           // nil until first used, and without UEFI
 	cpuid host.CPUID           // empty until first used
 	synic host.SynICPageReader
+	ppi   ppiReader
 
 	buffer    []byte // for what QEMU has saved; callers get a copy
 	predicted bool   // the monitor sends the commands of a checkpoint ahead
 }
 
-// SaveDevices returns QEMU's device state, extended with the guest's CPUID, its SynIC pages and any
+// SaveDevices returns QEMU's device state, extended with the annex and any
 // UEFI variables. The guest must be paused.
 func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 	m.devices.mu.Lock()
@@ -72,6 +73,7 @@ const stateFileCloseTimeout = 500 * time.Millisecond
 
 func (d *deviceStateSaver) close() error {
 	_ = d.synic.Close() // opened read-only, so the error does not matter
+	d.ppi.close()
 	if d.flash != nil {
 		_ = d.flash.Close() // opened read-only, so the error does not matter
 	}
@@ -95,6 +97,10 @@ func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath str
 		if state, err = insertRAMBlockPrefix(state, block, page); err != nil {
 			return fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 		}
+	}
+	state, err = m.withPPI(ctx, state, a.PPI)
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 	}
 	if m.Spec().Firmware == specs.FirmwareUEFI {
 		devices, variables, err := splitVariables(state)
@@ -128,8 +134,8 @@ func (m *Machine) CloseStaleDeviceStateFDs(ctx context.Context) error {
 	return err
 }
 
-// annex holds data that belongs to a device state but that QEMU does not save: the guest's CPUID
-// and its SynIC pages.
+// annex holds data that belongs to a device state but that QEMU does not save: the guest's CPUID,
+// its SynIC pages and the memory of its TPM.
 //
 // The annex is stored as JSON in the first section of the state, after an empty nested migration
 // stream, where QEMU skips it. The older vmctl release 0.2.0 can therefore load a state that has
@@ -138,6 +144,8 @@ type annex struct {
 	CPU host.CPUID `json:"cpu"`
 	// SynIC holds the Hyper-V SynIC pages, keyed by RAM block name.
 	SynIC map[string][]byte `json:"synic,omitempty"`
+	// PPI holds the fields of the TPM's Physical Presence Interface, if QEMU has it.
+	PPI []byte `json:"ppi,omitempty"`
 }
 
 const (
@@ -164,8 +172,7 @@ func (a annex) addTo(state []byte) ([]byte, error) {
 	return slices.Concat(state[:streamHeaderSize], []byte(packagedCommand), length, []byte(annexMark), body, state[streamHeaderSize:]), nil
 }
 
-// cutAnnex splits a device state into QEMU's part and the annex, which holds the CPUID and SynIC
-// pages that vmctl added. The annex is empty if the state has none.
+// cutAnnex splits a device state into QEMU's part and the annex. The annex is empty if the state has none.
 func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 	nested, ok := bytes.CutPrefix(state[min(streamHeaderSize, len(state)):], []byte(packagedCommand))
 	if !ok {
@@ -176,7 +183,7 @@ func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 	}
 	end := 4 + int(binary.BigEndian.Uint32(nested))
 	body, ok := bytes.CutPrefix(nested[4:end], []byte(annexMark))
-	if !ok || len(body) > maxAnnex || json.Unmarshal(body, &a) != nil {
+	if !ok || len(body) > maxAnnex || json.Unmarshal(body, &a) != nil || len(a.PPI) > ppiFieldsSize {
 		return nil, a, errAnnex
 	}
 	for name, page := range a.SynIC {
@@ -187,11 +194,17 @@ func cutAnnex(state []byte) (rest []byte, a annex, err error) {
 	return slices.Concat(state[:streamHeaderSize], nested[end:]), a, nil
 }
 
-// collectAnnex returns the CPUID and SynIC pages to store with a device state that was just saved.
+// collectAnnex returns the annex to store with a device state that was just saved.
 // The caller holds m.devices.mu.
 func (m *Machine) collectAnnex(ctx context.Context, state []byte) (a annex, err error) {
 	if a.CPU, err = m.cpuidLocked(ctx); err != nil {
 		return a, err
+	}
+	if m.Spec().HasTPM() {
+		a.PPI, err = m.devices.ppi.readFields(ctx, m.monitor, m.guard.QEMUPID())
+		if err != nil {
+			return a, err
+		}
 	}
 	if specs.HasHyperVFlags(m.Spec().CPU) {
 		a.SynIC, err = m.devices.synic.ReadPages(ctx, m.monitor, m.guard.QEMUPID(), state)
@@ -214,9 +227,8 @@ func (m *Machine) cpuidLocked(ctx context.Context) (_ host.CPUID, err error) {
 	return m.devices.cpuid, err
 }
 
-// acceptState splits a saved device state into QEMU's part and the annex, which holds the CPUID and
-// SynIC pages that vmctl added. It fails with ErrDeviceStateLoad if this machine's CPU lacks a feature
-// that the saved guest has seen.
+// acceptState splits a saved device state into QEMU's part and the annex. It fails with
+// ErrDeviceStateLoad if this machine's CPU lacks a feature that the saved guest has seen.
 func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex, error) {
 	state, a, err := cutAnnex(state)
 	if err == nil && a.CPU.Words != nil {

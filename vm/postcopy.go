@@ -32,7 +32,7 @@ func (m *Machine) PreparePostcopy(ctx context.Context) error {
 	if err := qmp.EnablePostcopy(ctx, m.monitor); err != nil {
 		return fmt.Errorf("%w: %w", errPostcopyUnsupported, err)
 	}
-	_, err := m.auxiliaryRAMBlocks(ctx, nil, nil, nil)
+	_, err := m.auxiliaryRAMBlocks(ctx, nil, nil, annex{})
 	return err
 }
 
@@ -48,7 +48,7 @@ func (m *Machine) LoadPostcopy(ctx context.Context, h Host, deviceState, vram []
 	if err != nil {
 		return nil, fmt.Errorf("read the firmware: %w", err)
 	}
-	blocks, err := m.auxiliaryRAMBlocks(ctx, flash, vram, a.SynIC)
+	blocks, err := m.auxiliaryRAMBlocks(ctx, flash, vram, a)
 	if err != nil {
 		return nil, err
 	}
@@ -96,7 +96,7 @@ func (m *Machine) ClosePostcopyStream(ctx context.Context) error {
 // auxiliaryRAMBlocks returns QEMU's RAM blocks other than the guest's RAM, with their content. They
 // must be sent again, because QEMU discards them when post-copy starts and a reboot needs the
 // firmware.
-func (m *Machine) auxiliaryRAMBlocks(ctx context.Context, flash, vram []byte, synic map[string][]byte) (blocks []postcopy.RAMBlock, err error) {
+func (m *Machine) auxiliaryRAMBlocks(ctx context.Context, flash, vram []byte, a annex) (blocks []postcopy.RAMBlock, err error) {
 	sizes, err := qmp.RAMBlockSizes(ctx, m.monitor)
 	if err != nil {
 		return nil, err
@@ -105,7 +105,7 @@ func (m *Machine) auxiliaryRAMBlocks(ctx context.Context, flash, vram []byte, sy
 		return nil, fmt.Errorf("%w: QEMU has unexpected RAM blocks %v", errPostcopyUnsupported, sizes)
 	}
 	for name, size := range sizes {
-		block := postcopy.RAMBlock{Name: name, Size: size, Content: synic[name]}
+		block := postcopy.RAMBlock{Name: name, Size: size, Content: a.SynIC[name]}
 		switch {
 		case name == ramBlock:
 			continue
@@ -115,6 +115,8 @@ func (m *Machine) auxiliaryRAMBlocks(ctx context.Context, flash, vram []byte, sy
 			block.Content = flash[max(0, int64(len(flash))-size):]
 		case name == videoBlock:
 			block.Content = vram
+		case name == ppiBlock:
+			block.Content = a.PPI
 		}
 		blocks = append(blocks, block)
 	}

@@ -80,6 +80,7 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 		return nil, err
 	}
 	request.Options.NoSATATrim = !request.Host.offersSATATrim(request.Spec)
+	request.Options.PPI = request.Host.forcesPPI(request.Spec)
 	request.Options.CDs = CDImagePaths(request.Spec, request.Layout)
 	if request.Options.Cards, err = p.bindCards(ctx, request.Spec); err != nil {
 		return nil, err

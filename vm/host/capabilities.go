@@ -120,6 +120,7 @@ func probeQEMU(program string, devices []string) (caps specs.QEMUCapabilities, e
 	caps.Machines = parseMachines(machines)
 	caps.DeprecatedMachines = parseDeprecatedMachines(machines)
 	caps.SafeSATATrim = hasSafeSATATrim(versionText(ctx, program))
+	caps.ForcesTPMPPI = forcesTPMPPI(ctx, program)
 	caps.Devices = parseDevices(list("-device"), devices)
 	caps.CPUs = parseCPUModels(list("-cpu"))
 	caps.TCG, _ = probeCPU(ctx, program, "tcg") // on failure, guests get BaselineCPU

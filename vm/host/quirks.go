@@ -34,6 +34,13 @@ func hasSafeSATATrim(versionText string) bool {
 	return slices.Compare([]int{major, minor}, []int{11, 1}) >= 0
 }
 
+// forcesTPMPPI reports whether QEMU has a TPM that lacks the option ppi.
+func forcesTPMPPI(ctx context.Context, program string) bool {
+	out, _ := exec.CommandContext(ctx, program, "-device", "tpm-tis,help").Output() // QEMU may have no TPM
+	options := string(out)
+	return strings.Contains(options, " tpmdev=") && !strings.Contains(options, " ppi=")
+}
+
 // parseDeprecatedMachines returns the machine types that the output of -machine help marks as deprecated.
 func parseDeprecatedMachines(text string) (names []string) {
 	for line := range strings.Lines(text) {
