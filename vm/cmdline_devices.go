@@ -170,21 +170,28 @@ func nicOptions(s specs.Spec, i int) (options string) {
 		return ""
 	}
 	if !s.NICHasVhost(i) {
-		return queueOptions(s)
+		return offloadOptions(s, i) + queueOptions(s)
 	}
 	if n := s.NICQueues(i); n > 1 {
 		options = fmt.Sprintf(",mq=on,vectors=%d", 2*n+2)
 	}
-	// Disable the virtio features queue reset and UDP segmentation offload (USO). vhost-net offers
-	// them only from Linux 6.2, so a guest that uses one could not be resumed on a host with an
-	// older kernel.
+	// vhost-net offers queue reset only from Linux 6.2, so a guest that uses it could not be resumed
+	// on a host with an older kernel.
 	if specs.IsMachineTypeAtLeast(s.Machine, "7.2", "9.2.0") {
 		options += ",queue_reset=off"
 	}
-	if specs.IsMachineTypeAtLeast(s.Machine, "8.2", "9.4.0") {
+	return options + offloadOptions(s, i) + virtioOptions(s)
+}
+
+// offloadOptions turns off the offloads of the i-th NIC that depend on the host's kernel.
+func offloadOptions(s specs.Spec, i int) (options string) {
+	if s.MachineOffersUSO() && (s.NoUDPOffloads || s.NICHasVhost(i)) {
 		options += ",host_uso=off,guest_uso4=off,guest_uso6=off"
 	}
-	return options + virtioOptions(s)
+	if s.MachineOffersTunnelOffloads() && s.NoUDPOffloads {
+		options += ",host_tunnel=off,host_tunnel_csum=off,guest_tunnel=off,guest_tunnel_csum=off"
+	}
+	return options
 }
 
 // virtioOptions returns the options that every virtio device gets. QEMU 10 refuses them as -global.

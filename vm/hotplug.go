@@ -368,7 +368,8 @@ func parseQEMUOptions(options, impliedKey string) qmpObject {
 			args["server"] = qmpObject{"type": value}
 		case key == "server.path":
 			args["server"].(qmpObject)["path"] = value
-		case key == "read-only" || key == "removable" || key == "vhost" || key == "mq" || key == "disable-modern" || key == "queue_reset" || strings.Contains(key, "_uso"):
+		case key == "read-only" || key == "removable" || key == "vhost" || key == "mq" || key == "disable-modern" || key == "queue_reset",
+			strings.Contains(key, "_uso") || strings.Contains(key, "_tunnel"):
 			args[key] = value == "on"
 		case key == "num-queues" || key == "queues" || key == "vectors" || key == "reconnect-delay" || key == "open-timeout" || strings.HasSuffix(key, "-id"):
 			args[key] = json.Number(value)

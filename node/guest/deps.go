@@ -57,6 +57,8 @@ type NodeDeps struct {
 type Peers interface {
 	state.Peers
 	replication.Peers
+	// Names returns the other nodes.
+	Names() []string
 	// CheckAcceptsGuests returns an error if the named node, by its last known state, does not accept guests.
 	CheckAcceptsGuests(node string) error
 }

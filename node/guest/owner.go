@@ -37,6 +37,7 @@ type Starter struct {
 	secondary     *replication.Secondary
 	runner        *run.Runner
 	core          *lease.Driver
+	peers         nodeInfos
 	planner       StartPlannerEventSink
 	agent         Agent
 	journal       *events.Journal
@@ -201,7 +202,7 @@ func (sta *Starter) boot(ctx context.Context) (*state.Machine, error) {
 	if err := sta.failover.failOverIfDiskUnusable(ctx); err != nil {
 		return nil, err
 	}
-	if err := sta.replaceDroppedMachineType(); err != nil {
+	if err := sta.fitHardwareForBoot(); err != nil {
 		return nil, err
 	}
 	isHeld := sta.primary.PrepareHeldBoot(ctx)
@@ -218,7 +219,7 @@ func (sta *Starter) boot(ctx context.Context) (*state.Machine, error) {
 		if m, err := sta.restorer.startPending(ctx); m != nil || err != nil {
 			return m, err
 		}
-		if err := sta.replaceDroppedMachineType(); err != nil { // a restore brings the snapshot's type back
+		if err := sta.fitHardwareForBoot(); err != nil { // a restore brings the snapshot's hardware back
 			return nil, err
 		}
 	}

@@ -89,7 +89,7 @@ func (a *Manager) buildRunParts(g *Guest) {
 	g.Starter = &Starter{
 		guest: g.Guest, lease: g.Lease, gate: g.Gate, images: g.Images, failover: g.diskFailover, sharedStorage: g.sharedStorage,
 		restorer: g.Restorer, adopter: g.adopter, primary: g.Primary, secondary: g.Secondary,
-		runner: n.runner, core: n.Core, planner: n.Planner, agent: n.Agent, journal: n.Journal, alarms: n.Alarms,
+		runner: n.runner, core: n.Core, peers: n.Peers, planner: n.Planner, agent: n.Agent, journal: n.Journal, alarms: n.Alarms,
 	}
 	exits := &exitHandler{
 		guest: g.Guest, lease: g.Lease, power: g.Power,

@@ -62,6 +62,8 @@ type Spec struct {
 	Vhost  *bool `yaml:"vhost,omitempty" json:"vhost,omitempty" msgpack:"vhost,omitempty"`
 	// Virtio is the interface of all virtio devices. Empty means VirtioModern.
 	Virtio string `yaml:"virtio,omitempty" json:"virtio,omitempty" msgpack:"virtio,omitempty"`
+	// NoUDPOffloads keeps virtio NICs from offering what only newer host kernels have. A boot sets it.
+	NoUDPOffloads bool `yaml:"no_udp_offloads,omitempty" json:"no_udp_offloads,omitempty" msgpack:"no_udp_offloads,omitempty"`
 
 	Protection Protection `yaml:"protection,omitempty" json:"protection" msgpack:"protection"`
 	Restart    Restart    `yaml:"restart,omitempty" json:"restart" msgpack:"restart"`
@@ -140,6 +142,7 @@ func (s Spec) usedNewFields() map[string]bool {
 		FieldGenerationID:    s.HasGenerationID(),
 		FieldLocked:          s.Locked,
 		fieldSATATrim:        s.HasSATATrim(),
+		"no_udp_offloads":    s.NoUDPOffloads,
 		"attachments on usb": slices.ContainsFunc(s.Attachments, Attachment.IsOnUSB),
 	}
 }

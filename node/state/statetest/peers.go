@@ -28,6 +28,7 @@ func (p *FakePeers) IsReachable(string) bool                { return p.Reachable
 func (p *FakePeers) LastSeen(string) time.Time              { return p.SeenAt }
 func (p *FakePeers) UnreachableSince(string) time.Time      { return time.Time{} }
 func (p *FakePeers) Info(string) cluster.NodeInfo           { return p.Advertised }
+func (p *FakePeers) Names() []string                        { return []string{"b"} }
 func (p *FakePeers) CheckAcceptsGuests(string) error        { return p.Refusal }
 func (p *FakePeers) HasBetterPath(string, net.Addr) bool    { return false }
 func (p *FakePeers) SyncWith(context.Context, string) error { return errNoAnswer }

@@ -61,7 +61,7 @@ func FilledSpecs() []specs.Spec {
 		Disks:        []specs.Disk{{Name: "root", Size: specs.MiB, Pool: "nfs", Volume: "base-root"}},
 		NICs:         []specs.NIC{{Tap: "tap0"}, {Type: specs.NICUser, Forward: []string{"tcp:127.0.0.1:8080:80"}}},
 		CDROMs:       []specs.Drive{{Image: "/images/setup.iso", Copy: "setup.iso"}},
-		GenerationID: new(true), SATATrim: new(true),
+		GenerationID: new(true), SATATrim: new(true), NoUDPOffloads: true,
 		Attachments: []specs.Attachment{{Name: "old", Slot: 1, Size: specs.MiB, Snapshot: "ID", Bus: specs.BusUSB}},
 		Boot:        []string{"root"},
 		CloudInit:   &cloudinit.CloudInit{NetworkConfig: "version: 2\nethernets: {}\n"},
