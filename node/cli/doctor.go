@@ -165,7 +165,7 @@ func doctorCommand() *cli.Command {
 				}
 				findings = slices.Concat(findings, checkCluster(c))
 			} else {
-				findings = slices.Concat(doctor.ExamineHost(c.Context), checkStorage(c), checkEncryption(c))
+				findings = slices.Concat(examineHost(c), checkStorage(c), checkEncryption(c))
 				if _, err := os.Stat(defaultConfig); err == nil {
 					findings = append(findings, checkConfigFile(defaultConfig))
 				}

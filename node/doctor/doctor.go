@@ -43,16 +43,23 @@ type Finding struct {
 	Advice  string `json:"advice,omitempty"`
 }
 
-// ExamineHost runs all checks and returns their findings.
-func ExamineHost(ctx context.Context) []Finding {
-	return []Finding{
-		checkQEMU(), checkGuestHardware(ctx), checkSnapshots(ctx), checkKVM(ctx), checkCPULevel(),
+// ExamineHost runs all checks and returns their findings. guests are those that this host must be able to run.
+func ExamineHost(ctx context.Context, guests ...specs.Spec) []Finding {
+	kvm := checkKVM(ctx)
+	accel := specs.AccelTCG
+	if kvm.Grade == GradeOK {
+		accel = specs.AccelKVM
+	}
+
+	findings := append([]Finding{checkQEMU()}, checkGuestHardware(ctx, accel, guests)...)
+	return append(findings,
+		checkSnapshots(ctx), kvm, checkCPULevel(accel),
 		checkUEFI(vm.CheckUEFIInstalled(true)), checkSwtpm(), checkSmartctl(), checkSATATrim(),
 		checkMemory(), checkShm(), checkSwap(), checkTun(), checkSwtpmProfile("/"),
 		checkMACFilter(network.CheckNICFilterSupport()), checkBridgeFirewall("/proc/sys/net/bridge", network.BridgesBlockedByFirewall),
 		checkBridgePorts("/sys/class/net"), checkSpanningTree("/sys/class/net"),
 		checkDirtyTracking(uffd.SupportedMode()), checkLeaseBackstop(guard.CheckBackstop()), checkWatchdog("/dev/watchdog"), checkClock(),
-	}
+	)
 }
 
 func checkQEMU() Finding {
@@ -62,35 +69,6 @@ func checkQEMU() Finding {
 			"apt install --no-install-recommends qemu-system-x86 qemu-utils seabios, or dnf install qemu-kvm qemu-img seabios-bin"}
 	}
 	return Finding{GradeOK, "QEMU", host.QEMU + ", " + host.Firmware, ""}
-}
-
-// checkGuestHardware starts QEMU with the default hardware of a new guest, without executing guest
-// code.
-func checkGuestHardware(ctx context.Context) Finding {
-	const subject = "guest hardware"
-	host, err := vm.ProbeHost(specs.AccelTCG)
-	if err != nil {
-		return Finding{GradeWarning, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
-	}
-	advice := "reinstall your distribution's QEMU; /usr/share/doc/vmctl/docs/reference/limits.md#distributions lists the versions known to work"
-	if _, err := host.Capabilities.ProbeIfChanged(); err != nil {
-		return Finding{GradeFailure, subject, oneLine(err), advice}
-	}
-	dir, err := os.MkdirTemp("", "vmctl")
-	if err != nil {
-		return Finding{GradeWarning, subject, "not tested: " + oneLine(err), "free up space in " + os.TempDir()}
-	}
-	defer os.RemoveAll(dir)
-	spec := specs.Spec{Name: "doctor", Disks: []specs.Disk{{}}, NICs: []specs.NIC{{Type: specs.NICBridge}}, Display: specs.DisplayVNC}.WithDefaults(host)
-	place := vm.QEMUCompatCheckEnv{Host: host, RuntimeDir: dir, RAMDir: dir}
-	if err := vm.NewQEMUDryRunChecker(place, vm.NewInstalledQEMU(host.QEMU)).Check(ctx, spec); err != nil {
-		return Finding{GradeFailure, subject, spec.Machine + ": " + oneLine(err), advice}
-	}
-	if without := spec.DisabledOptionalDevices(); len(without) > 0 {
-		return Finding{GradeWarning, subject, fmt.Sprintf("QEMU starts %s, without %s", spec.Machine, strings.Join(without, ", ")),
-			"new guests will not have these devices; the other hosts must have the same machine type"}
-	}
-	return Finding{GradeOK, subject, "QEMU starts " + spec.Machine + " with every device", ""}
 }
 
 // checkSnapshots reports whether QEMU can take snapshots of running guests.
@@ -116,6 +94,7 @@ func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", ";
 // kvmProbeTimeout is how long the KVM probe may take on a busy host.
 const kvmProbeTimeout = 20 * time.Second
 
+// checkKVM is OK only if guests get KVM.
 func checkKVM(ctx context.Context) Finding {
 	hostInfo, err := vm.ProbeHost(specs.AccelTCG)
 	if err != nil {
@@ -352,18 +331,18 @@ func checkSwtpmProfile(root string) Finding {
 
 // checkCPULevel reports the x86-64 level that this host can give a new guest, and whether vhost-net
 // is available.
-func checkCPULevel() Finding {
+func checkCPULevel(accel string) Finding {
 	host, _ := vm.ProbeHost(specs.AccelTCG) // checkQEMU reports any error
 	qemu, _ := host.Capabilities.ProbeIfChanged()
-	return cpuLevelFinding(qemu)
+	return cpuLevelFinding(qemu, accel)
 }
 
-func cpuLevelFinding(qemu specs.QEMUCapabilities) Finding {
+func cpuLevelFinding(qemu specs.QEMUCapabilities, accel string) Finding {
 	const subject = "guest CPU"
 	switch {
-	case !qemu.KVM.FeaturesKnown() && !qemu.TCG.FeaturesKnown():
+	case !qemu.CPUSupportFor(accel).FeaturesKnown():
 		return Finding{GradeWarning, subject, "QEMU does not report its CPU features", "new guests get x86-64-v2, on which RHEL 10 does not boot"}
-	case !qemu.KVM.FeaturesKnown():
+	case accel != specs.AccelKVM:
 		return Finding{GradeOK, subject, "up to " + qemu.TCG.HighestPSABILevel() + ", emulated", ""}
 	case !qemu.Vhost:
 		found := fmt.Sprintf("up to %s (%s), but %s cannot be opened", qemu.KVM.HighestPSABILevel(), qemu.KVM.Vendor, host.VhostDevice)

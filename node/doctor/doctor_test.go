@@ -153,7 +153,7 @@ esac
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
-	f := checkGuestHardware(t.Context())
+	f := checkGuestHardware(t.Context(), specs.AccelTCG, nil)[0]
 	validateFindings(t, []Finding{f})
 	if f.Grade != GradeFailure || !strings.Contains(f.Found, "no pc-q35-rhel9.4.0 today") {
 		t.Errorf("%+v", f)

@@ -58,7 +58,13 @@ func (s *Support) ExamineHost(ctx context.Context) (findings []api.Finding) {
 		places.RuntimeDir, _ = settings["runtime-dir"].(string)
 	}
 	sectors := SectorFindings(ctx, s.storage.LocalPools(), places.Disks)
-	return viewFindings(slices.Concat(doctor.ExamineHost(ctx), sectors, doctor.CheckStopOrder(ctx, places.Pools), doctor.CheckEncryption(ctx, places)))
+
+	var guests []specs.Spec
+	for _, g := range s.Guests.ListInvolved() {
+		guests = append(guests, g.Spec())
+	}
+	host := doctor.ExamineHost(ctx, guests...)
+	return viewFindings(slices.Concat(host, sectors, doctor.CheckStopOrder(ctx, places.Pools), doctor.CheckEncryption(ctx, places)))
 }
 
 // Bridges implements api.BridgeLister.
