@@ -23,6 +23,11 @@ func (m *Machine) QueryStatus(ctx context.Context) (string, error) {
 	return status.Status, err
 }
 
+// Ping implements nbd.Ping.
+func (m *Machine) Ping(ctx context.Context) {
+	_, _ = m.QueryStatus(ctx) // the next use of QEMU reports any error
+}
+
 // IsKnownToRun reports whether QEMU's events show that the guest is running. If not, QueryStatus tells.
 func (m *Machine) IsKnownToRun() bool { return m.client != nil && m.client.IsKnownToRun() }
 

@@ -211,7 +211,7 @@ func (i *SnapshotCapture) OpenDisk(ctx context.Context, diskIndex int) (view sna
 		return view, err
 	}
 
-	view.Disk, err = nbd.Dial(ctx, socket, names.Live)
+	view.Disk, err = nbd.DialQEMU(ctx, socket, names.Live, i.machine.Ping)
 	if err != nil {
 		return view, err
 	}

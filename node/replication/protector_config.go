@@ -51,7 +51,7 @@ func (s *protectorConfigurer) protectorConfig(m *state.Machine, level string, di
 		ResyncBitmapFile: mirror.ResyncBitmapFileOptions{
 			Path: run.DiskDirtyBitmapPath(layout), QEMUInstanceID: fmt.Sprintf("%s %d", s.guest.Boot.ID(), pid), ReuseExistingFile: m.StartedByPreviousAgent,
 		},
-		Mirror: m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, Machine: m,
+		Mirror: m.DiskMirror(target, export), MirrorTargetSocket: target, NBDSocket: export, PingQEMU: m.Ping, Machine: m,
 		DiskFiles: s.images.diskFiles, Discarder: m.ImageDiscarder(), DiskPolicy: diskPolicy{s.guest, s.pacer},
 		Outdated: isOutdatedIn(s.guest, m.Epoch), Replica: s.marker.replicaIn(m.Epoch), Hold: s.hold,
 		Memory: memoryBudget{s.guest, s.host.Guests}, BandwidthArbiter: s.host.bandwidth, PauseSerializer: s.host.pauses, Log: s.guest.Log,

@@ -237,7 +237,7 @@ func (s *replicaSeeder) seedSources(ctx context.Context, began state.State, dir 
 	for i, d := range sizes {
 		disks = append(disks, mirror.Disk{Name: d.Name, Size: d.Size, OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) {
 			if began.Machine() != nil {
-				return nbd.Dial(ctx, run.NBDExportSocket(s.guest.Layout), d.Name)
+				return nbd.DialQEMU(ctx, run.NBDExportSocket(s.guest.Layout), d.Name, began.Machine().Ping)
 			}
 			return s.images.openOfflineDisk(ctx, local[i], filepath.Join(dir, strconv.Itoa(i)), true)
 		}})

@@ -353,7 +353,7 @@ func (a *activityLogger) rotateUnder(ctx context.Context, log *ledger.ActivityLo
 		return err
 	}
 	for _, export := range exports {
-		client, err := nbd.Dial(ctx, a.WriteTracker.NBDSocket, export)
+		client, err := nbd.DialQEMU(ctx, a.WriteTracker.NBDSocket, export, a.p.config.PingQEMU)
 		if err != nil {
 			a.closeUnlockClients()
 			return err

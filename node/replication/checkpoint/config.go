@@ -89,6 +89,7 @@ type ProtectorConfig struct {
 	DiskPolicy         DiskPolicy                     // if nil, resyncs have no rate limit and every flush waits for the peer
 	MirrorTargetSocket string                         // Unix socket on which the replicator serves the mirror
 	NBDSocket          string                         // Unix socket on which QEMU exports the disks
+	PingQEMU           nbd.Ping                       // for connections to NBDSocket; may be nil
 	ResyncBitmapFile   mirror.ResyncBitmapFileOptions // where the map of out-of-sync chunks is stored
 	ActivityLog        *ActivityLogConfig             // if nil, every start of the mirrors causes a full resync
 	Machine            Machine
@@ -125,7 +126,9 @@ func (c *ProtectorConfig) replicatorDisks() []mirror.Disk {
 	for _, d := range c.Disks {
 		disks = append(disks, mirror.Disk{
 			Name: d.Name, Size: d.Size, Socket: c.MirrorTargetSocket, RequestLog: vm.RequestLogExport(d.Name), DropsFUA: d.DropsFUA,
-			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) { return nbd.Dial(ctx, export, d.Name) },
+			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) {
+				return nbd.DialQEMU(ctx, export, d.Name, c.PingQEMU)
+			},
 		})
 	}
 	return disks
