@@ -1,14 +1,18 @@
 #!/usr/bin/env bash
-# unpack.sh DIR: Debian 13's QEMU beside this host's own, as DIR/bin/qemu-system-x86_64.
-# Nothing of it is installed. It needs root and mmdebstrap.
+# unpack.sh DIR [backports]: the QEMU of Debian 13, or of its backports, beside this host's own, as DIR/bin/qemu-system-x86_64.
+# Nothing of it is installed. It needs root and mmdebstrap. Remove DIR to get a later version.
 set -euo pipefail
 dir=$(realpath -m "$1") program=$dir/bin/qemu-system-x86_64
 [ ! -x "$program" ] || exit 0
-echo "unpacking Debian 13's QEMU, once" >&2
+suite=trixie${2:+-$2} options=()
+if [ "$suite" != trixie ]; then
+	options=(--aptopt="APT::Default-Release \"$suite\"" --setup-hook="sed -i '1{p;s/ trixie / $suite /}' \"\$1/etc/apt/sources.list\"")
+fi
+echo "unpacking the QEMU of Debian's $suite, once" >&2
 rm -rf "$dir"
 mkdir -p "$dir/bin"
-if ! mmdebstrap --quiet --variant=extract --include=qemu-system-x86,seabios trixie "$dir/tree"; then
-	echo "Debian 13's packages could not be fetched; the tests need its QEMU" >&2
+if ! mmdebstrap --quiet --variant=extract --include=qemu-system-x86,qemu-utils,seabios "${options[@]}" trixie "$dir/tree"; then
+	echo "the packages of Debian's $suite could not be fetched; the tests need its QEMU" >&2
 	exit 1
 fi
 libraries=$dir/tree/usr/lib/x86_64-linux-gnu

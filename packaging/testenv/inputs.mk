@@ -26,6 +26,7 @@ inputs-unit-race: INPUTS = $(UNIT_INPUTS)
 inputs-sim-long: INPUTS = $(addprefix test:,$(PURE) $(CRASHES))
 inputs-crashes: INPUTS = test:./node/service/crashes
 inputs-newer: INPUTS = $(addprefix test:,$(QEMU_DRIVERS)) packaging/newerqemu
+inputs-newest: INPUTS = test:./node/e2e/newest $(LAB_INPUTS) vm/testdata/boot
 
 inputs-%:
 	@packaging/testenv/inputs.sh $(COMMON_INPUTS) $(or $(INPUTS),$(error the part $* has no inputs in packaging/testenv/inputs.mk))

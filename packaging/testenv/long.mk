@@ -3,7 +3,7 @@
 # Everything with the build tag "long", in parts that also work alone. A second run makes only the parts that have
 # not yet passed with their inputs as they are now. A,B runs both at once, and A+B runs B at idle priority beside A.
 ALL_PARTS = $(E2E_PARTS) test-kvm-bookworm test-kvm-trixie test-kvm-intel test-storage-bookworm test-storage-trixie test-devices \
-  unit-long unit-race test-console test-ansible test-powercuts chaos $(SWEEP_PARTS) newer test-cloud sim-long crashes
+  unit-long unit-race test-console test-ansible test-powercuts chaos $(SWEEP_PARTS) newer newest test-cloud sim-long crashes
 # These parts mostly wait, for timeouts or for one emulated processor.
 SIDE_BY_SIDE := e2e-long-faults.1of4,e2e-long-faults.2of4 e2e-long-faults.3of4,e2e-long-faults.4of4 \
   e2e-long-sites.1of3,e2e-long-sites.2of3,e2e-long-sites.3of3 test-cloud+sim-long
@@ -55,7 +55,7 @@ crashes: ## every crash point of the control logic, with a cluster in one proces
 
 # The other end-to-end packages are parts by themselves, and the large ones are cut further:
 # e2e-long-faults.2of4 runs every fourth test of node/e2e/faults, beginning with the second.
-APART := chaos kvm cloud console ansible powercuts sweep
+APART := chaos kvm cloud newest console ansible powercuts sweep
 SHARES.e2e := 12
 SHARES.faults := 4
 SHARES.grown := 4
@@ -80,6 +80,12 @@ QEMU_DRIVERS := ./vm ./vm/host ./snapshot ./node/replication/checkpoint ./vm/nbd
 .PHONY: newer
 newer: newer-qemu ## the packages that drive QEMU, with QEMU 10
 	PATH="$(NEWER)"/bin:$$PATH $(GOTEST) -tags long -p 2 $(QEMU_DRIVERS)
+
+NEWEST := $(CURDIR)/.cache/newest-qemu
+.PHONY: newest
+newest: deps ## each kind of hardware with a failover, on the newest QEMU of Debian's backports
+	@$(ALONE) packaging/newerqemu/unpack.sh "$(NEWEST)" backports
+	VMCTL_NEWEST_QEMU="$(NEWEST)"/bin/qemu-system-x86_64 $(GOTEST) -tags long -v ./node/e2e/newest
 
 # A million simulator schedules; SOAK=-resume continues an interrupted run.
 SOAK ?=
