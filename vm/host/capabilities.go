@@ -119,8 +119,8 @@ func probeQEMU(program string, devices []string) (caps specs.QEMUCapabilities, e
 	machines := list("-machine")
 	caps.Machines = parseMachines(machines)
 	caps.DeprecatedMachines = parseDeprecatedMachines(machines)
-	caps.SafeSATATrim = hasSafeSATATrim(versionText(ctx, program))
-	caps.ForcesTPMPPI = forcesTPMPPI(ctx, program)
+	caps.SafeSATATrim = hasSafeSATATrim(infoText(ctx, program, "-version"))
+	caps.ForcesTPMPPI = forcesTPMPPI(infoText(ctx, program, "-device", "tpm-tis,help"))
 	caps.Devices = parseDevices(list("-device"), devices)
 	caps.CPUs = parseCPUModels(list("-cpu"))
 	caps.TCG, _ = probeCPU(ctx, program, "tcg") // on failure, guests get BaselineCPU

@@ -12,9 +12,9 @@ import (
 	"vmctl/vm/specs"
 )
 
-// versionText returns the output of QEMU's -version, or "".
-func versionText(ctx context.Context, program string) string {
-	out, _ := exec.CommandContext(ctx, program, "-version").Output()
+// infoText returns what QEMU prints for options such as -version, or "" if it does not know them.
+func infoText(ctx context.Context, program string, options ...string) string {
+	out, _ := exec.CommandContext(ctx, program, options...).Output()
 	return string(out)
 }
 
@@ -34,10 +34,8 @@ func hasSafeSATATrim(versionText string) bool {
 	return slices.Compare([]int{major, minor}, []int{11, 1}) >= 0
 }
 
-// forcesTPMPPI reports whether QEMU has a TPM that lacks the option ppi.
-func forcesTPMPPI(ctx context.Context, program string) bool {
-	out, _ := exec.CommandContext(ctx, program, "-device", "tpm-tis,help").Output() // QEMU may have no TPM
-	options := string(out)
+// forcesTPMPPI reports whether QEMU has a TPM that lacks the option ppi. options is the help text of that device.
+func forcesTPMPPI(options string) bool {
 	return strings.Contains(options, " tpmdev=") && !strings.Contains(options, " ppi=")
 }
 
