@@ -110,7 +110,8 @@ func (o Offer) ShortfallFor(s Spec, needs NICNeeds, node string) Shortfall {
 		}
 		if link.mtu() != 0 && link.mtu() < needs[i].MTU {
 			return Shortfall{Text: fmt.Sprintf("nic %d: large packets would be lost there, because %s has an MTU of %d instead of %d: "+
-				"on node %s, run `%s`, and set the same in the network configuration", i, name, link.mtu(), needs[i].MTU, node, link.raiseCommand(needs[i].MTU))}
+				"on node %s, run `%s` if its switch port allows that MTU, and set the same in the network configuration",
+				i, name, link.mtu(), needs[i].MTU, node, link.raiseCommand(needs[i].MTU))}
 		}
 	}
 	return Shortfall{}
