@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"vmctl/ha"
@@ -48,6 +49,24 @@ func (tk *Takeover) TakeoverNode(ctx context.Context) string {
 		return ""
 	}
 	return node
+}
+
+// IsPossibleHere reports whether a command would move a stopped guest from its lost owner to this node.
+func (tk *Takeover) IsPossibleHere(ctx context.Context) bool {
+	g := tk.guest
+	now := g.State()
+	if tk.TakeoverNode(ctx) != g.NodeName() || !now.PromotableCopy() {
+		return false
+	}
+
+	core, err := tk.core.GuestStatus(ctx, g.ID)
+	return err == nil && len(core.Guests) == 1 && !NeedsPromotionIfStopped(core, core.Guests[0])
+}
+
+// NeedsPromotionIfStopped reports whether the lease core would refuse to take a stopped guest over, however long its owner is silent.
+func NeedsPromotionIfStopped(core ha.LeaseCoreStatus, guest ha.GuestStatus) bool {
+	hasMissedStop := guest.Run // this node has learned of it through a third one
+	return hasMissedStop || guest.Outdated || guest.Arbiter == "" || slices.Contains(core.Alarms, ha.AlarmStatus{Kind: ha.AlarmWitnessLost})
 }
 
 // TakeOverIfStopped makes this node the owner of a stopped, protected guest whose owner does not answer. It does nothing for

@@ -95,8 +95,11 @@ func (r Router) Route(guestName string) (toOwner http.RoundTripper, _ error) {
 	if !r.peers.IsReachable(owner) {
 		guestName = r.GuestName(guestName)
 		err := api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer", guestName, owner)
+		if g.Takeover.IsPossibleHere(wait) {
+			return nil, err.WithHint("`vmctl migrate %s` moves the stopped guest to its replica on node %s.", guestName, r.node)
+		}
 		if node := g.Takeover.TakeoverNode(wait); node != "" {
-			return nil, err.WithHint("`vmctl migrate %s` moves the stopped guest to its replica on node %s.", guestName, node)
+			return nil, err.WithHint("`vmctl status` says how to move the stopped guest to its replica on node %s.", node)
 		}
 		if !g.HasConfiguredProtection() {
 			return nil, err.WithHint("It is unprotected, and may still run there. If that host is dead, "+

@@ -68,14 +68,13 @@ func (s *Viewer) withHealth(ctx context.Context, g *guest.Guest, v api.VM) api.V
 }
 
 // canTakeOver reports whether a command would move a stopped guest from its lost owner to its replica. A node outside the
-// pair does not know whether that replica is current, and leaves the refusal to the command.
+// pair does not know whether that replica is current, and relies on adoptPartnersAdvice.
 func (s *Viewer) canTakeOver(ctx context.Context, g *guest.Guest) bool {
 	node := g.Takeover.TakeoverNode(ctx)
 	if node != s.Node {
 		return node != ""
 	}
-	core, err := s.core.GuestStatus(ctx, g.ID)
-	return err == nil && len(core.Guests) == 1 && !core.Guests[0].Outdated
+	return g.Takeover.IsPossibleHere(ctx)
 }
 
 // olderStopTimeout is how long releases up to 0.4.0 wait for any guest to shut down.

@@ -60,7 +60,7 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 	if !now.PromotableCopy() || s.topology.Current().CheckPromotable(g) != nil {
 		return nil // there is no replica that the command would accept
 	}
-	if !now.ShouldRun() && now.ReplicaRecoveryPoint().To != api.FallbackNothing {
+	if !now.ShouldRun() && !core.Guests[i].Run && now.ReplicaRecoveryPoint().To != api.FallbackNothing {
 		advice.Cost = fmt.Sprintf("%s stays stopped, and moves to %s with the disks that are there", g.Name(), s.Node)
 		if core.Guests[i].Outdated {
 			advice.Cost += ". They may lack its latest changes on " + partner
@@ -97,15 +97,20 @@ func promoteCommand(plan topology.PromotionPlan, etcd *api.EtcdStatus, guestName
 	return advice
 }
 
-// adoptPartnersAdvice lets a node outside the pair of a guest, whose owner does not answer, name the command that starts it.
+// adoptPartnersAdvice lets a node outside the pair of a guest, whose owner does not answer, name the commands that would work.
 func (s *Viewer) adoptPartnersAdvice(ctx context.Context, g *guest.Guest, v *api.VM) {
 	now := g.State()
 	partner := s.StandbyOf(now)
-	if !now.IsUnseated() || !v.Run || v.Replica == nil || peerapi.IsFromPeer(ctx) || s.Peers.IsReachable(v.Owner) || !s.Peers.IsReachable(partner) {
+	if !now.IsUnseated() || v.Replica == nil || peerapi.IsFromPeer(ctx) || s.Peers.IsReachable(v.Owner) || !s.Peers.IsReachable(partner) {
 		return
 	}
 	theirs, err := peerapi.Call(ctx, s.Peers, partner, func(peer *api.Client, ctx context.Context) (api.VM, error) { return peer.VM(ctx, g.ID) })
-	if err == nil && theirs.Promote != nil {
+	if err != nil {
+		return
+	}
+
+	v.Actions = theirs.Actions
+	if theirs.Promote != nil {
 		v.Promote = theirs.Promote
 		v.Promote.Node, v.Promote.Command = partner, strings.ReplaceAll(v.Promote.Command, "vmctl ", "vmctl --node "+partner+" ")
 	}
@@ -161,7 +166,7 @@ func (s *Viewer) cannotTakeOverStopped(core ha.LeaseCoreStatus, id ha.GuestID) b
 	if i < 0 || !hasNodeAlarm(core, ha.AlarmPeerLost) || core.Guests[i].NextStandby != "" {
 		return false
 	}
-	return core.Guests[i].Outdated || core.Guests[i].Arbiter == "" || hasNodeAlarm(core, ha.AlarmWitnessLost) || s.isThirdVoteOlder(core)
+	return guest.NeedsPromotionIfStopped(core, core.Guests[i]) || s.isThirdVoteOlder(core)
 }
 
 func hasNodeAlarm(core ha.LeaseCoreStatus, kind ha.AlarmKind) bool {

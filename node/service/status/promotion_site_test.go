@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/node/cli/clitest"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
@@ -65,6 +66,71 @@ func TestPrintedPromotionWorks(t *testing.T) {
 				time.Sleep(time.Second)
 				for _, id := range ids {
 					s.WantExecution(id, vmtest.Execution{Host: c.survivor, Boot: 1})
+				}
+			})
+		})
+	}
+}
+
+// The guest belongs to a, and has its replica on b. No host may print a command that does not work.
+func TestAdviceForTheGuestOfALostOwner(t *testing.T) {
+	for name, c := range map[string]struct {
+		level      string
+		runs       bool
+		missesStop bool
+		lost       string
+		hosts      int
+		want       string // a part of the only command that changes something
+	}{
+		"it is stopped":             {level: specs.ProtectRestart, hosts: 3, lost: "a", want: "migrate web"},
+		"b has missed the stop":     {level: specs.ProtectRestart, hosts: 3, missesStop: true, lost: "a", want: "ha promote web"},
+		"the witness is lost too":   {level: specs.ProtectRestart, hosts: 2, lost: "a w", want: "ha promote web"},
+		"its partner is lost too":   {level: specs.ProtectRestart, hosts: 3, lost: "a b"},
+		"it should run, and does":   {level: specs.ProtectRestart, hosts: 3, runs: true, lost: "a"},
+		"it has no replica to move": {level: specs.ProtectNone, hosts: 3, lost: "a"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			agenttest.WithSite(t, c.hosts, func(t *testing.T, s *agenttest.Site) {
+				spec := agenttest.Spec("web", c.level)
+				if c.level != specs.ProtectNone {
+					spec.Protection.ReplicaOn = "b"
+				}
+				s.A.MustRun(spec)
+				time.Sleep(5 * time.Second)
+				if c.missesStop {
+					s.CutLink("a", "b")
+					time.Sleep(5 * time.Second)
+				}
+				if !c.runs {
+					s.Must(s.A.Do("web", api.Kill))
+					time.Sleep(5 * time.Second)
+				}
+				s.Inject(agenttest.PowerCut, strings.Fields(c.lost)...)
+				time.Sleep(25 * time.Second)
+
+				var last *agenttest.Agent
+				var status string
+				for _, n := range s.Agents {
+					if strings.Contains(c.lost, n.Node) {
+						continue
+					}
+					last, status = n, clitest.MustRun(n, "vmctl status")
+					for _, command := range []string{"migrate web", "ha promote web"} {
+						isPrinted := clitest.Find(status, command) != ""
+						if isPrinted != (command == c.want) {
+							t.Fatalf("want only %q, but %s prints:\n%s", c.want, n.Node, status)
+						}
+					}
+				}
+				if c.want != "" {
+					clitest.Follow(last, status, c.want)
+					time.Sleep(5 * time.Second)
+					v, err := last.Client.VM(t.Context(), "web")
+					s.Must(err)
+					isSaidToStayStopped := c.want == "migrate web" || strings.Contains(status, "stays stopped")
+					if v.Owner == "a" || (v.State == "stopped") != isSaidToStayStopped {
+						t.Errorf("the guest is %s on %s", v.State, v.Owner)
+					}
 				}
 			})
 		})

@@ -161,10 +161,9 @@ func guestFacts(c *api.Cluster, v api.VM, spec specs.Spec, partner string) forec
 	describeReplica(&g, c, v, *r)
 	g.Down, g.DownBrief = whyDown(g, v)
 	// A stopped guest does not fail over, so it has one copy until its owner returns or a command takes it over.
-	if partner, _ := memberOf(c, g.Partner); g.OwnerSilent && v.Owner != "" && !v.Run && g.Level != ha.LevelNone && v.Promote == nil &&
-		partner.Reachable && partner.Name != v.Owner {
+	if g.OwnerSilent && slices.Contains(v.Actions, api.ActionMigrate) {
 		g.DownBrief = g.Down
-		g.Down += fmt.Sprintf(". If that host is off, `vmctl migrate %s` moves the stopped guest to its replica on %s", v.Name, partner.Name)
+		g.Down += fmt.Sprintf(". If that host is off, `vmctl migrate %s` moves the stopped guest to its replica on %s", v.Name, g.Partner)
 	}
 	return g
 }

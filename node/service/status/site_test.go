@@ -92,29 +92,6 @@ func TestSummaryOfViews(t *testing.T) {
 	}
 }
 
-// TestStoppedGuestOfSilentOwner checks that the status names the takeover only if it can work. Nothing else ends this state.
-func TestStoppedGuestOfSilentOwner(t *testing.T) {
-	for name, c := range map[string]struct {
-		change  func(*api.VM)
-		partner string
-		want    bool
-	}{
-		"its partner answers":    {func(*api.VM) {}, "b", true},
-		"its partner is silent":  {func(*api.VM) {}, "c", false},
-		"its partner is removed": {func(*api.VM) {}, "d", false},
-		"it should run":          {func(v *api.VM) { v.Run = true }, "b", false},
-		"it has no replica":      {func(v *api.VM) { v.Protection.Level = specs.ProtectNone }, "b", false},
-		"it needs a promotion":   {func(v *api.VM) { v.Promote = &api.ManualFailoverAdvice{} }, "b", false},
-	} {
-		cluster := &api.Cluster{Grown: true, Members: []api.Member{{Name: "a"}, {Name: "b", Reachable: true}, {Name: "c"}}}
-		v := api.VM{Name: "web", State: api.StateUnknown, Owner: "a", Node: "b", Protection: api.Protection{Level: specs.ProtectRestart}}
-		c.change(&v)
-		if why := guestFacts(cluster, v, specs.Spec{}, c.partner).Down; strings.Contains(why, "`vmctl migrate web`") != c.want {
-			t.Errorf("%s: %s", name, why)
-		}
-	}
-}
-
 func TestPromoteCommand(t *testing.T) {
 	const promote = "vmctl ha promote web --confirm-peer-off"
 	embedded, external := &api.EtcdStatus{Members: []string{"a", "b", "c"}}, &api.EtcdStatus{URLs: []string{"https://etcd:2379"}}
