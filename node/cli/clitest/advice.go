@@ -18,9 +18,11 @@ var (
 func Commands(text string) []string {
 	var commands []string
 	for _, match := range printedCommand.FindAllStringSubmatch(text, -1) {
-		command := strings.Join(strings.Fields(match[1]+match[2]), " ")
-		if !slices.Contains(commands, command) {
-			commands = append(commands, command)
+		line := strings.Join(strings.Fields(match[1]+match[2]), " ")
+		for command := range strings.SplitSeq(line, " && ") {
+			if !slices.Contains(commands, command) {
+				commands = append(commands, command)
+			}
 		}
 	}
 	return commands

@@ -28,21 +28,25 @@ func (p point) String() string { return fmt.Sprint(p.Step, ":", p.n) }
 type fault string
 
 const (
-	powerCut  fault = "cut"     // the host loses power, and returns at once
-	siteCut   fault = "cut-all" // all hosts do
-	staysDead fault = "dead"    // the host loses power, and returns only when the protected guests run without it
-	agentKill fault = "kill"    // the agent is killed, and starts again at once
-	isolation fault = "isolate" // the host loses its links for longer than a lease
+	powerCut  fault = "cut"      // the host loses power, and returns at once
+	siteCut   fault = "cut-all"  // all hosts do
+	staysDead fault = "dead"     // the host loses power, and returns only when the protected guests run without it
+	agentKill fault = "kill"     // the agent is killed, and starts again at once
+	isolation fault = "isolate"  // the host loses its links for longer than a lease
+	hostLost  fault = "lost"     // the host loses power for good, and an operator runs what vmctl prints
+	twoLost   fault = "lost-two" // so does a second host, or the witness
 )
 
 // faultsAt leaves out the faults that lead to the same state as one at another point. A message stores nothing, so it matters
 // only to those who survive. A commit is seen by others only through a message.
-func faultsAt(p point) []fault {
-	switch p.Kind {
-	case agenttest.BeforeCommit:
+func faultsAt(p point, op operation) []fault {
+	switch {
+	case p.Kind == agenttest.BeforeCommit:
 		return []fault{powerCut, agentKill}
-	case agenttest.AfterCommit:
+	case p.Kind == agenttest.AfterCommit && op.outcome != nil: // a procedure has its own operator
 		return []fault{siteCut, agentKill, staysDead}
+	case p.Kind == agenttest.AfterCommit:
+		return []fault{siteCut, agentKill, staysDead, hostLost, twoLost}
 	}
 	return []fault{staysDead, isolation, agentKill}
 }
@@ -113,8 +117,11 @@ func (r *recorder) decide(step agenttest.Step) *agenttest.Fault {
 }
 
 func (r *recorder) victims() []string {
-	if r.crash.fault == siteCut {
+	switch r.crash.fault {
+	case siteCut:
 		return r.hosts
+	case twoLost:
+		return []string{r.crash.point.Host, secondVictim(r.hosts, r.crash.point.Host)}
 	}
 	return []string{r.crash.point.Host}
 }
@@ -229,6 +236,9 @@ func (s *site) run(c crash) ([]point, error) {
 	}
 	err = s.awaitPoint(recorder, r, expect)
 	s.OnStep(nil)
+	if recorder.isReached() && (c.fault == hostLost || c.fault == twoLost) {
+		return recorder.result(s.runWithOperator(recorder))
+	}
 	if recorder.isReached() {
 		err = s.recover(recorder, before)
 	}
@@ -313,6 +323,9 @@ func (s *site) recover(r *recorder, before view) error {
 	case staysDead:
 		time.Sleep(outage)
 		err := s.Await(patience, func() error { return s.checkFailover(before, r.crash.operation) })
+		if err == nil {
+			_, err = s.followAdviceToLook()
+		}
 		if err != nil {
 			return err
 		}

@@ -124,3 +124,13 @@ func TestPlantedLackOfAFailover(t *testing.T) {
 		wantSymptom(t, s.recover(death, before), "no failover while a is dead")
 	})
 }
+
+func TestPlantedBadAdvice(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, hosts *agenttest.Site) {
+		s := &site{Site: hosts}
+		s.Must(errorOf(s.stage(operation{})))
+
+		s.B.Alarms.RaiseOrClear("operation-stuck", "", true, "run `vmctl cluster shrink`")
+		wantSymptom(t, errorOf(s.followAllAdvice(false)), "the printed advice fails")
+	})
+}

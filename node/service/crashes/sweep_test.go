@@ -31,14 +31,17 @@ func runCrash(t *testing.T, hosts int, c crash) (points []point, isMissed bool) 
 
 // formerFailures run in every sample.
 var formerFailures = []string{
+	"2/clone/lost-two,w:committed:vote.writer.persist:1",
 	"2/reboot-with-pending/isolate,a:send:cluster.SyncMessage@b:1",
 	"2/unprotect/dead,a:send:ha.Heartbeat@b:1",
 	"2/unprotect/isolate,a:send:cluster.SyncMessage@b:1",
+	"3/clone/lost,a:committed:state.Guest.UpdateLocalStateIf:3",
 	"3/create/cut-all,a:committed:lease.Driver.persist:1",
 	"3/dr-failback/isolate,a:send:ha.Heartbeat@b:1",
 	"3/instant-restore/cut,a:commit:lease.Driver.persist:2",
 	"3/kill/isolate,a:send:ha.Heartbeat@b:1",
 	"3/remove/isolate,a:send:ha.Heartbeat@c:1",
+	"3/restore/lost,a:committed:state.Guest.UpdateLocalStateIf:4",
 }
 
 func isSampled(name string) bool {
@@ -69,7 +72,7 @@ func TestCrashes(t *testing.T) {
 				points, _ := runCrash(t, hosts, crash{operation: op})
 				total.Add(int64(len(points)))
 				for _, p := range points {
-					for _, f := range faultsAt(p) {
+					for _, f := range faultsAt(p, op) {
 						name := strings.ReplaceAll(fmt.Sprint(f, ",", p), "/", "-")
 						if !isSampled(t.Name() + "/" + name) {
 							continue
