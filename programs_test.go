@@ -29,7 +29,7 @@ var programStarters = map[string][]string{
 	"vm/guard/launcher.go":                {"a guard"},
 	"vm/host/accel_detector.go":           {"QEMU, for its version"},
 	"vm/host/accel_probe.go":              {"QEMU, with a built-in test"},
-	"vm/host/capabilities.go":             {"QEMU, for its options", "QEMU, for its CPUs", "QEMU, for its formats"},
+	"vm/host/capabilities.go":             {"QEMU, for its options", "QEMU, for its CPUs"},
 	"vm/host/quirks.go":                   {"QEMU, for its version"},
 	"vm/kmod/kmod.go":                     {"modprobe", "systemctl"},
 	"vm/sandbox/pid_namespace.go":         {"the first process of a tool's PID namespace"},

@@ -53,7 +53,7 @@ func ExamineHost(ctx context.Context, guests ...specs.Spec) []Finding {
 
 	findings := append([]Finding{checkQEMU()}, checkGuestHardware(ctx, accel, guests)...)
 	return append(findings,
-		checkSnapshots(ctx), kvm, checkCPULevel(accel),
+		kvm, checkCPULevel(accel),
 		checkUEFI(vm.CheckUEFIInstalled(true)), checkSwtpm(), checkSmartctl(), checkSATATrim(),
 		checkMemory(), checkShm(), checkSwap(), checkTun(), checkSwtpmProfile("/"),
 		checkMACFilter(network.CheckNICFilterSupport()), checkBridgeFirewall("/proc/sys/net/bridge", network.BridgesBlockedByFirewall),
@@ -69,24 +69,6 @@ func checkQEMU() Finding {
 			"apt install --no-install-recommends qemu-system-x86 qemu-utils seabios, or dnf install qemu-kvm qemu-img seabios-bin"}
 	}
 	return Finding{GradeOK, "QEMU", host.QEMU + ", " + host.Firmware, ""}
-}
-
-// checkSnapshots reports whether QEMU can take snapshots of running guests.
-func checkSnapshots(ctx context.Context) Finding {
-	const subject = "snapshots"
-	hostInfo, err := vm.ProbeHost(specs.AccelTCG)
-	if err != nil {
-		return Finding{GradeWarning, subject, "not tested, because QEMU is incomplete", "fix QEMU first"}
-	}
-	missing, err := host.MissingSnapshotBlockDrivers(ctx, hostInfo.QEMU)
-	if err != nil {
-		return Finding{GradeWarning, subject, "not tested: " + oneLine(err), "fix the problem, then run `vmctl doctor` again"}
-	}
-	if len(missing) > 0 {
-		return Finding{GradeWarning, subject, "QEMU cannot take a point-in-time capture of a disk in use: it lacks " + strings.Join(missing, ", "),
-			"shut guests down to snapshot or export them; /usr/share/doc/vmctl/docs/reference/limits.md#limitations-of-rhels-qemu describes the alternatives"}
-	}
-	return Finding{GradeOK, subject, "snapshots of running guests are supported", ""}
 }
 
 func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }

@@ -51,9 +51,6 @@ func TestExamine(t *testing.T) {
 	if f := by["guest hardware"]; f.Grade != GradeOK || !strings.Contains(f.Found, specs.DefaultMachine) {
 		t.Errorf("%+v", f)
 	}
-	if f := by["snapshots"]; f.Grade != GradeOK {
-		t.Errorf("%+v", f)
-	}
 	for _, subject := range []string{"KVM", "memory", "/dev/shm", "clock"} {
 		if by[subject].Subject == "" {
 			t.Errorf("no finding for %s", subject)
@@ -135,8 +132,7 @@ func TestMissingQEMU(t *testing.T) {
 	}
 }
 
-// A QEMU that lists RHEL's machine types and devices but fails to start is reported, as are its
-// missing block drivers.
+// A QEMU that lists RHEL's machine types and devices but fails to start is reported.
 func TestQEMUWithOtherHardware(t *testing.T) {
 	needtest.QEMU(t)
 	dir := t.TempDir()
@@ -145,7 +141,6 @@ case "$1 $2" in
 "-machine help") echo "pc-q35-rhel9.4.0     RHEL-9.4.0 PC (Q35 + ICH9, 2009)";;
 "-device help") for d in virtio-blk-pci virtio-net-pci virtio-rng-pci virtio-serial-pci VGA; do echo "name \"$d\", bus PCI"; done;;
 "-cpu help") echo "  qemu64";;
-"-drive format=help") echo "Supported formats: blkdebug compress copy-on-read file host_device luks nbd null-co nvme qcow2 raw throttle";;
 *) echo "qemu-kvm: no $(echo " $*" | grep -o 'pc-q35[^,]*') today" >&2; exit 1;;
 esac
 `
@@ -156,11 +151,6 @@ esac
 	f := checkGuestHardware(t.Context(), specs.AccelTCG, nil)[0]
 	validateFindings(t, []Finding{f})
 	if f.Grade != GradeFailure || !strings.Contains(f.Found, "no pc-q35-rhel9.4.0 today") {
-		t.Errorf("%+v", f)
-	}
-	f = checkSnapshots(t.Context())
-	validateFindings(t, []Finding{f})
-	if f.Grade != GradeWarning || !strings.Contains(f.Found, "lacks copy-before-write, snapshot-access") {
 		t.Errorf("%+v", f)
 	}
 }
