@@ -72,6 +72,9 @@ func (p *Peers) IsExpelled(node string) bool { return p.Members.IsExpelled(node)
 // IsRemoved is like Members.IsRemoved.
 func (p *Peers) IsRemoved(node string) bool { return p.Members.IsRemoved(node) }
 
+// IsShutOut is like Members.IsShutOut.
+func (p *Peers) IsShutOut() bool { return p.Members.IsShutOut() }
+
 // IsRevoked reports whether the present host of the named node is shut out.
 func (p *Peers) IsRevoked(node string) bool { return p.Members.Keyring().Pins[node].IsRevoked() }
 

@@ -140,7 +140,7 @@ func (s *Service) CheckNotDefined(spec specs.Spec) error {
 // may not create or start guests on it.
 func (s *Service) CheckNodeAcceptsGuests(verb, name string) error {
 	switch record := s.Self.Record(); {
-	case s.Peers.Members.IsShutOut():
+	case s.Peers.IsShutOut():
 		return api.Errorf(api.Unsafe, "%s %s: the cluster does not accept this host, which therefore runs no guest", verb, name).
 			WithHint("`vmctl alarm ls` says why, and what to do.")
 	case record.Down:

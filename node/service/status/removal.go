@@ -10,7 +10,7 @@ import (
 func (s *Service) removalNote(g *guest.Guest) string {
 	owner := g.OwnerName()
 	switch {
-	case s.Peers.Members.IsShutOut():
+	case s.Peers.IsShutOut():
 		return "the cluster does not accept this host, which therefore runs no guest; `vmctl alarm ls` says why, and what to do"
 	case s.HasRemovedOwner(g):
 		return fmt.Sprintf("its owner %s was removed. %s", owner, s.AdviseRecovery(g))
