@@ -37,7 +37,12 @@ func TestOnlySATADisksAreWriteThrough(t *testing.T) {
 	m := mustStart(t, realPlatform(t), r)
 	awaitCount(t, r.Layout, 1)
 
-	for _, d := range r.Spec.Disks {
+	for i, d := range r.Spec.Disks {
+		makesHoles := turnsZerosIntoHoles(t, m, InitialBlockNodes(i))
+		if makesHoles == (d.Bus == specs.BusSATA) {
+			t.Errorf("the %s disk turns zeros into holes: %t", d.Bus, makesHoles)
+		}
+
 		isWriteThrough := imageDescriptor(t, m, r.Layout.DiskFile(d, false).Path).IsWriteThrough()
 		if isWriteThrough != (d.Bus == specs.BusSATA) {
 			t.Errorf("the %s disk is write-through: %t", d.Bus, isWriteThrough)
@@ -119,16 +124,19 @@ func TestRelocatedSATADiskIsWriteThrough(t *testing.T) {
 	if current != to || !imageDescriptor(t, m, to.Path).IsWriteThrough() {
 		t.Errorf("the disk is %v, and %s has the flags %#o", current, to.Path, imageDescriptor(t, m, to.Path).Flags)
 	}
+	if turnsZerosIntoHoles(t, m, alternateNodes(0)) {
+		t.Error("the disk turns zeros into holes")
+	}
+}
 
-	// A hole is not durable until the next flush, whatever the descriptor's flags.
-	var nodes []struct {
+// turnsZerosIntoHoles matters because a hole is not durable until the next flush, whatever the descriptor's flags.
+func turnsZerosIntoHoles(t *testing.T, m *Machine, names BlockNodeNames) bool {
+	t.Helper()
+	type node struct {
 		Name         string `json:"node-name"`
 		DetectZeroes string `json:"detect_zeroes"`
 	}
+	var nodes []node
 	must(t, m.monitor.Execute(t.Context(), "query-named-block-nodes", qmpObject{"flat": true}, &nodes))
-	for _, node := range nodes {
-		if node.Name == alternateNodes(0).Format && node.DetectZeroes != "off" {
-			t.Errorf("the disk turns zeros into holes: %s", node.DetectZeroes)
-		}
-	}
+	return !slices.Contains(nodes, node{names.Format, "off"})
 }

@@ -16,9 +16,12 @@ func diskArguments(i int, d specs.Disk, file DiskFile, l Layout) []string {
 	// Use the page cache and honour the guest's flushes. That is safe on every file system,
 	// including tmpfs.
 	common := ",cache.direct=off,cache.no-flush=off,discard=unmap"
-	zeroes := ",detect-zeroes=unmap"
 	if d.Preallocate {
-		common, zeroes = ",cache.direct=off,cache.no-flush=off,discard=ignore", ""
+		common = ",cache.direct=off,cache.no-flush=off,discard=ignore"
+	}
+	zeroes := ""
+	if detectsZeroes(d) {
+		zeroes = ",detect-zeroes=unmap"
 	}
 	node := InitialBlockNodes(i)
 	protocol := disk.ProtocolNode(file.Path)
