@@ -313,6 +313,7 @@ func (c *Creator) register(ctx context.Context, n *creation) (api.VM, error) {
 	warnings = append(warnings, lockWarnings(c.Base, spec)...)
 	v := c.viewer.View(ctx, g)
 	warnings = append(warnings, durableWarnings(spec, false)...)
+	warnings = append(warnings, spec.FUAWarnings()...)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil
 }
