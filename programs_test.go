@@ -30,7 +30,7 @@ var programStarters = map[string][]string{
 	"vm/host/accel_detector.go":           {"QEMU, for its version"},
 	"vm/host/accel_probe.go":              {"QEMU, with a built-in test"},
 	"vm/host/capabilities.go":             {"QEMU, for its options", "QEMU, for its CPUs"},
-	"vm/host/quirks.go":                   {"QEMU, for its version"},
+	"vm/host/quirks.go":                   {"QEMU, for its version and the options of its TPM"},
 	"vm/kmod/kmod.go":                     {"modprobe", "systemctl"},
 	"vm/sandbox/pid_namespace.go":         {"the first process of a tool's PID namespace"},
 	"vm/sandbox/tool.go":                  {"every tool that parses an image"},

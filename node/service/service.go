@@ -68,10 +68,8 @@ func (b *Base) OwnedGuest(name string) (*guest.Guest, error) {
 			WithHint("Try again. If its host has lost its database, `vmctl vm register %s` on that host recovers the guest, "+
 				"and `vmctl vm rm %s --force` removes it.", name, name)
 	}
-	if b.Peers.IsExpelled(g.OwnerName()) && !g.IsOwner() {
-		return nil, api.Errorf(api.Conflict, "%s belongs to node %s, which was removed", g.Name(), g.OwnerName()).
-			WithHint("Use `vmctl ha promote %s --confirm-peer-off` on the node of its replica. If it has none, "+
-				"`vmctl vm rm %[1]s --force` removes it, and `vmctl backup restore %[1]s` then restores it.", g.Name())
+	if b.HasRemovedOwner(g) {
+		return nil, api.Errorf(api.Conflict, "%s belongs to node %s, which was removed", g.Name(), g.OwnerName()).WithHint("%s", b.AdviseRecovery(g))
 	}
 	if !g.IsOwner() {
 		return nil, api.Errorf(api.Conflict, "%s belongs to node %s now", g.Name(), g.OwnerName()).WithHint("Try again.")
