@@ -239,7 +239,7 @@ func (d *Disk) WriteAt(p []byte, off int64) (int, error) {
 
 // writeImage is WriteAt without logging. d.mu must be held.
 func (d *Disk) writeImage(p []byte, off int64) (n int, err error) {
-	err = d.watch.write(func() error {
+	err = d.watch.write(stampLead, func() error {
 		n, err = d.image.WriteAt(p, off)
 		return err
 	})
@@ -266,7 +266,7 @@ func (d *Disk) zero(off, length int64) error {
 	if length == 0 {
 		return nil
 	}
-	err := d.watch.write(func() error { return d.image.PunchHole(off, length) })
+	err := d.watch.write(punchLead, func() error { return d.image.PunchHole(off, length) })
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) { // a block device takes only whole sectors
 		if disk.IsThinVolume(d.path) { // this frees the pool's whole chunks in the range; the loop zeroes the rest
 			_ = d.image.WithDescriptor(func(fd int) error { return disk.DiscardOnDevice(fd, off, length) })

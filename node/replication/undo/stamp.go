@@ -55,6 +55,9 @@ func readStamp(logBase string) (s stamp) {
 	return s
 }
 
+// stampLag is how far a stamp that a power cut has left can be behind the image. Linux writes it back after half a minute.
+const stampLag = int64(time.Minute)
+
 // admits reports whether replication can have left an image with this inode and modification time.
 func (s stamp) admits(inode uint64, modified int64, boot Boot) bool {
 	booted := boot.Time.UnixNano()
@@ -67,7 +70,7 @@ func (s stamp) admits(inode uint64, modified int64, boot Boot) bool {
 		return inode == s.Inode && s.From <= modified && modified <= s.Until
 	case s.IsFinal:
 		return modified <= s.Until
-	case s.Until >= booted: // the clock was set back
+	case s.Until >= booted, modified <= s.Until+stampLag: // the clock may have been set back, as on a host without a clock battery
 		return true
 	}
 	return modified < booted

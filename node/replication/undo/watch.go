@@ -18,6 +18,9 @@ import (
 // stampLead is how far a stamp reaches into the future, so that most writes need no new one.
 const stampLead = int64(100 * time.Millisecond)
 
+// punchLead replaces stampLead while a hole is punched. That can take long, and sets the modification time when it ends.
+const punchLead = int64(10 * time.Minute)
+
 // watch notices the changes of an image that its Disk has not made. A nil watch notices none.
 //
 // The image's length and modification time must be those that the Disk's last write has left. They are compared before each
@@ -97,8 +100,8 @@ func (d *Disk) Seal() {
 	w.storeTimes(w.modified, w.modified, true)
 }
 
-// write runs one change of the image.
-func (w *watch) write(change func() error) error {
+// write runs one change of the image. The stamp reaches lead into the future meanwhile.
+func (w *watch) write(lead int64, change func() error) error {
 	if w == nil {
 		return change()
 	}
@@ -119,13 +122,13 @@ func (w *watch) write(change func() error) error {
 
 	var now unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_REALTIME, &now) // the clock of the file's times
-	w.extendStamp(now.Nano())
+	w.moveStamp(now.Nano(), lead)
 	err := change()
 
 	info := w.stat()
 	if info != nil {
 		w.modified = info.ModTime().UnixNano()
-		w.extendStamp(w.modified)
+		w.moveStamp(w.modified, stampLead)
 	}
 	return err
 }
@@ -181,11 +184,13 @@ func (w *watch) storeDamage() {
 	}
 }
 
-// extendStamp makes the stamp admit the last modification time, and one at or shortly after the given time. The caller holds mu.
-func (w *watch) extendStamp(at int64) {
+// moveStamp makes the stamp admit the last modification time, and one up to about lead after the given time. The caller holds mu.
+func (w *watch) moveStamp(at, lead int64) {
 	from, until := min(w.modified, at), max(w.modified, at)
-	if w.stored.IsFinal || from < w.stored.From || until+stampLead/2 > w.stored.Until {
-		w.storeTimes(from, until+stampLead, false)
+	isTooShort := from < w.stored.From || until+lead/2 > w.stored.Until
+	isTooLong := w.stored.Until > until+2*lead
+	if w.stored.IsFinal || isTooShort || isTooLong {
+		w.storeTimes(from, until+lead, false)
 	}
 }
 

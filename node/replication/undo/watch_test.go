@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"vmctl/store/durable"
 )
 
 const watchedSize = 1 << 20
@@ -79,6 +81,38 @@ func TestNextProcessTellsOwnWritesFromAChange(t *testing.T) {
 	}
 }
 
+// A process that is killed while it punches a hole leaves the time at which the kernel has finished.
+func TestSlowHoleIsAnOwnWrite(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "image")
+	afterKill := errors.New("no hole was punched")
+	files := durable.FileSystem{BeforeChange: func(change durable.FileChange) error {
+		if change.Kind == durable.PunchHole {
+			finished := time.Now().Add(20 * time.Second)
+			afterKill = errors.Join(os.Chtimes(path, finished, finished), CheckImage(path, path, thisBoot))
+		}
+		return nil
+	}}
+	d, err := OpenWithFileSystem(files, path, watchedSize)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer d.Close()
+
+	if err := errors.Join(d.Watch(thisBoot), writeLastBlock(d), d.Zero(0, watchedSize)); err != nil {
+		t.Fatal(err)
+	}
+	if afterKill != nil {
+		t.Errorf("after a kill the check returns %v", afterKill)
+	}
+
+	if err := overwriteLater(path); err != nil {
+		t.Fatal(err)
+	}
+	if err := CheckImage(path, path, thisBoot); !errors.Is(err, ErrModified) {
+		t.Errorf("after a change that follows the hole, the check returns %v", err)
+	}
+}
+
 func TestDeletedUndoLogsAreNoticed(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "image")
 	d := openWatched(t, path)
@@ -91,10 +125,11 @@ func TestDeletedUndoLogsAreNoticed(t *testing.T) {
 }
 
 func TestStampAdmits(t *testing.T) {
-	open := stamp{Boot: thisBoot.sum(), Inode: 7, From: 100, Until: 200}
+	const second = int64(time.Second)
+	open := stamp{Boot: thisBoot.sum(), Inode: 7, From: 100 * second, Until: 200 * second}
 	final := open
 	final.IsFinal = true
-	next := Boot{ID: "next", Time: time.Unix(0, 1000)}
+	next := Boot{ID: "next", Time: time.Unix(1000, 0)}
 
 	for name, c := range map[string]struct {
 		stamp    stamp
@@ -112,9 +147,10 @@ func TestStampAdmits(t *testing.T) {
 		"a power cut has lost the time":       {final, 7, 99, next, true},
 		"a write since the boot":              {open, 7, 1000, next, false},
 		"a write between shutdown and boot":   {final, 7, 500, next, false},
-		"the clock was set back at that boot": {open, 7, 150, Boot{ID: "next", Time: time.Unix(0, 50)}, true},
+		"the clock was set back at that boot": {open, 7, 150, Boot{ID: "next", Time: time.Unix(50, 0)}, true},
+		"the clock is behind the last writes": {open, 7, 230, Boot{ID: "next", Time: time.Unix(210, 0)}, true},
 	} {
-		if got := c.stamp.admits(c.inode, c.modified, c.boot); got != c.want {
+		if got := c.stamp.admits(c.inode, c.modified*second, c.boot); got != c.want {
 			t.Errorf("%s: admitted is %v", name, got)
 		}
 	}
