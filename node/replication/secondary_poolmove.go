@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"os"
 
 	"vmctl/node/pool"
 )
@@ -19,9 +20,19 @@ func (s *Secondary) FollowPoolMove(ctx context.Context, move pool.Move) error {
 	if reopens {
 		s.closeLocked()
 	}
-	if err := s.guest.UpdateLocalState(move.Apply); err != nil || !reopens {
+	if err := s.guest.UpdateLocalState(move.Apply); err != nil {
 		return err
 	}
+
+	opened := map[string]os.FileInfo{}
+	for path, info := range s.opened {
+		opened[move.Path(path)] = info
+	}
+	s.opened = opened
+	if !reopens {
+		return nil
+	}
+
 	if _, err := s.openLocked(context.WithoutCancel(ctx)); err != nil {
 		s.guest.Log.Warn("cannot open the replica in its moved pool; its owner will ask again", "error", err)
 	}
