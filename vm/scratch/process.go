@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"syscall"
 
 	"vmctl/vm/nbd"
 )
@@ -110,6 +111,8 @@ func (s *Server) startProcess(config Config) error {
 
 	// An upgrade may have replaced the file at the program's path.
 	s.command = &exec.Cmd{Path: "/proc/self/exe", Args: []string{processName, string(encoded)}, ExtraFiles: []*os.File{listener}, Stderr: os.Stderr}
+	// A signal that stops the agent's process group must not stop the guest's writes.
+	s.command.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	s.lifeline, err = s.command.StdinPipe()
 	if err != nil {
 		return err

@@ -95,6 +95,43 @@ func TestReadsFailBeforeTheGuestGoesOn(t *testing.T) {
 	}
 }
 
+// slowToClose is a listener whose connections stay open until their clients close them.
+type slowToClose struct{ net.Listener }
+
+type lingeringConn struct{ net.Conn }
+
+func (lingeringConn) Close() error { return nil }
+
+func (l slowToClose) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	return lingeringConn{conn}, err
+}
+
+// The server closes its connections in no particular order, so QEMU's may go before a reader's.
+func TestOneFailureEndsTheReadsOfAllDisks(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "s")
+	listener, err := net.Listen("unix", socket)
+	must(t, err)
+	config := Config{Dir: t.TempDir(), DiskSizes: map[string]int64{"failing": 1 << 20, "other": 1 << 20}}
+	go func() { _ = serve(t.Context(), slowToClose{listener}, config, io.Discard) }()
+
+	target, err := nbd.Dial(t.Context(), socket, TargetExport("failing"))
+	must(t, err)
+	defer target.Close()
+	saved, err := nbd.Dial(t.Context(), socket, SavedExport("other"))
+	must(t, err)
+	defer saved.Close()
+	_, err = saved.BlockStatus(0, ClusterSize)
+	must(t, err)
+
+	if target.Trim(0, 4096) == nil {
+		t.Fatal("the server has accepted a part of a cluster")
+	}
+	if _, err := saved.BlockStatus(0, ClusterSize); err == nil {
+		t.Error("the other disk can still be read")
+	}
+}
+
 func startServer(t *testing.T) (s *Server, saved *nbd.Client) {
 	t.Helper()
 	dir := t.TempDir()
@@ -125,6 +162,16 @@ func TestServerEndsWithItsAgent(t *testing.T) {
 	if conn, err := net.Dial("unix", s.socket); err == nil {
 		conn.Close()
 		t.Error("QEMU would wait for a greeting on the socket")
+	}
+}
+
+// The guest's writes would hang if a signal that stops the agent's process group stopped the server too.
+func TestServerIsOutsideTheAgentsProcessGroup(t *testing.T) {
+	s, _ := startServer(t)
+	group, err := syscall.Getpgid(s.command.Process.Pid)
+	must(t, err)
+	if group == syscall.Getpgrp() {
+		t.Error("the server is in its agent's process group")
 	}
 }
 

@@ -34,7 +34,11 @@ func serve(ctx context.Context, listener net.Listener, config Config, status io.
 	defer cancel()
 
 	var once sync.Once
+	var devices []*device
 	giveUp := func(err error) {
+		for _, d := range devices { // QEMU's connections may be closed before those of the readers
+			d.markIncomplete()
+		}
 		once.Do(func() { fmt.Fprintln(status, err) })
 		cancel()
 	}
@@ -48,6 +52,7 @@ func serve(ctx context.Context, listener net.Listener, config Config, status io.
 		defer file.Close()
 
 		saved := newDevice(size, file, giveUp)
+		devices = append(devices, saved)
 		// Without flushes, a pause of the guest neither waits for this server nor fails with it.
 		exports[TargetExport(name)] = nbd.Export{Device: saved, NoFlush: true, OnDisconnect: saved.markIncomplete}
 		exports[SavedExport(name)] = nbd.Export{Device: saved, ReadOnly: true}
