@@ -61,10 +61,16 @@ func (sw stopWithdrawer) withdraw(ctx context.Context) error {
 		return nil
 	}
 
+	// The guest's record goes first. After a power cut, the lease record alone would have a failover start a stopped guest.
 	pw.noteAfterShutdown(records.StaysStopped)
-	err := pw.storeDesiredState(ctx, true)
+	err := g.UpdateRecord(func(r *records.Guest) { r.Run = true })
 	if err != nil {
 		return err
+	}
+
+	err = pw.lease.RepairLeaseRecord(ctx)
+	if err != nil {
+		pw.lease.MarkLeaseRecordStale()
 	}
 
 	text := "the stop of " + g.Name() + " was interrupted; it keeps running with its protection, and stays stopped if it still shuts down"

@@ -14,6 +14,8 @@ import (
 type leaseClient interface {
 	voterView
 	RequestFromLeaseCore(ctx context.Context, newEvent func(requestID uint64, guest ha.GuestID) ha.Event) error
+	RepairLeaseRecord(ctx context.Context) error
+	MarkLeaseRecordStale()
 	isReplicaEligible(ctx context.Context) bool
 	fencesPartner(ctx context.Context) bool
 	outdateReplica(ctx context.Context) error

@@ -134,6 +134,51 @@ func TestWhatFollowsAnInterruptedStop(t *testing.T) {
 	}
 }
 
+func cutPowerAfter(host string, commits int) func(agenttest.Step) *agenttest.Fault {
+	return func(step agenttest.Step) *agenttest.Fault {
+		if step.Host != host || step.Kind != agenttest.AfterCommit {
+			return nil
+		}
+
+		commits--
+		if commits != 0 {
+			return nil
+		}
+		return &agenttest.Fault{Kind: agenttest.PowerCut, Hosts: []string{host}}
+	}
+}
+
+// Whichever way the stop ends, a later failover must do what the owner shows.
+func TestPowerCutWhileAStopIsWithdrawn(t *testing.T) {
+	for commits := 1; commits <= 5; commits++ {
+		t.Run(fmt.Sprint(commits), func(t *testing.T) {
+			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+				id := runDeaf(s, specs.ProtectRestart)
+				ctx, disconnect := context.WithCancel(t.Context())
+				client := s.A.Client
+				go func() { _, _ = client.Act(ctx, "web", api.Stop, 0) }()
+				time.Sleep(time.Second)
+
+				s.OnStep(cutPowerAfter("a", commits))
+				disconnect()
+				time.Sleep(100 * time.Millisecond)
+				s.OnStep(nil)
+				s.Inject(agenttest.PowerCut, "a")
+				s.Start("a")
+				time.Sleep(20 * time.Second)
+
+				v := s.A.Show("web")
+				s.Inject(agenttest.PowerCut, v.Owner)
+				time.Sleep(10 * time.Second)
+				_, isExecuting := s.QEMU.Execution(id)
+				if isExecuting != v.Run {
+					t.Errorf("the guest was %s, and executes after its owner's failure: %t", v.State, isExecuting)
+				}
+			})
+		})
+	}
+}
+
 func TestDrainDoesNotKillAGuestWhoseStopWasInterrupted(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 		id := runDeaf(s, specs.ProtectResume)
