@@ -2,6 +2,7 @@ package service
 
 import (
 	"fmt"
+	"slices"
 
 	"vmctl/node/guest"
 )
@@ -30,10 +31,10 @@ func (b *Base) AdviseRecovery(g *guest.Guest) string {
 	name := g.Name()
 	now := g.State()
 	if now.PromotableCopy() && !now.IsUnseated() {
-		return fmt.Sprintf("`%s` recovers it from its replica.", PromoteCommandLine(name))
+		return b.advisePromotion(PromoteCommandLine(name))
 	}
 	if node := b.OtherNodeWithReplica(g); node != "" {
-		return fmt.Sprintf("`vmctl --node %s ha promote %s --confirm-peer-off` recovers it from its replica.", node, name)
+		return b.advisePromotion(fmt.Sprintf("vmctl --node %s ha promote %s --confirm-peer-off", node, name))
 	}
 
 	removal := fmt.Sprintf("`vmctl vm rm %s --force`", name)
@@ -41,4 +42,13 @@ func (b *Base) AdviseRecovery(g *guest.Guest) string {
 		removal = fmt.Sprintf("`vmctl vm set %s --locked=false` and %s", name, removal)
 	}
 	return fmt.Sprintf("It has no replica. Remove it with %s. If it has a backup, `vmctl backup restore %s` then restores it.", removal, name)
+}
+
+// advisePromotion leaves it to the status to say what a promotion needs while further hosts are silent.
+func (b *Base) advisePromotion(command string) string {
+	isSilent := func(node string) bool { return !b.Peers.IsRemoved(node) && !b.Peers.IsReachable(node) }
+	if slices.ContainsFunc(b.Peers.Names(), isSilent) {
+		return "It has a replica, but further hosts do not answer. `vmctl status` says how to continue."
+	}
+	return fmt.Sprintf("`%s` recovers it from its replica.", command)
 }

@@ -379,6 +379,19 @@ func TestLockedGuestOfARemovedHostCanBeRestored(t *testing.T) {
 	}
 }
 
+func TestAdviceWorksWhileAnotherHostIsSilent(t *testing.T) {
+	withScene(t, layouts[3], func(s *scene) {
+		s.Inject(agenttest.PowerCut, "b", "c")
+		time.Sleep(timeToNotice)
+		s.rebuild()
+		clitest.MustRun(s.A, "vmctl cluster remove b --confirm-off")
+
+		s.Must(clitest.FollowAll(s.A, clitest.Run(s.A, "vmctl vm start web").Output()))
+		s.promote()
+		s.wantOn("a", s.web)
+	})
+}
+
 // The node with the replica may have taken the guest over, and a restore would run beside it.
 func TestGuestOfARemovedHostStaysWhileItsPartnerIsSilent(t *testing.T) {
 	withScene(t, layout{hosts: 4}, func(s *scene) {
