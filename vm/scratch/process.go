@@ -43,6 +43,10 @@ func runProcess(encodedConfig string) error {
 		return err
 	}
 
+	if err := dieWhenFrozen(); err != nil {
+		return err
+	}
+
 	inherited := os.NewFile(listenerFD, "listener")
 	listener, err := net.FileListener(inherited)
 	if err := errors.Join(err, inherited.Close()); err != nil {
@@ -147,7 +151,7 @@ func readStatus(status io.Reader, ready chan<- struct{}) string {
 	}
 
 	if err != nil {
-		return "the process " + processName + " has exited"
+		return fmt.Sprintf("the process %s was killed, or could not run for %v", processName, writeTimeout)
 	}
 	return strings.TrimSpace(line)
 }

@@ -175,6 +175,22 @@ func TestServerIsOutsideTheAgentsProcessGroup(t *testing.T) {
 	}
 }
 
+// The guest's writes wait for a stopped server, and its agent may be stopped too.
+func TestKernelEndsAStoppedServer(t *testing.T) {
+	t.Parallel()
+	running, saved := startServer(t)
+	stopped, _ := startServer(t)
+	must(t, stopped.command.Process.Signal(syscall.SIGSTOP))
+
+	select {
+	case <-stopped.failed:
+	case <-time.After(10 * writeTimeout):
+		t.Fatal("the stopped server still holds its connections")
+	}
+	_, err := saved.BlockStatus(0, ClusterSize)
+	must(t, errors.Join(err, running.Err()))
+}
+
 func TestStartNamesTheCause(t *testing.T) {
 	dir := t.TempDir()
 	_, err := Start(t.Context(), filepath.Join(dir, "s"), Config{Dir: filepath.Join(dir, "gone"), DiskSizes: map[string]int64{"d": 1 << 20}})
