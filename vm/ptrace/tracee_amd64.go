@@ -7,6 +7,7 @@ import (
 	"os"
 	"strings"
 	"syscall"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -26,21 +27,39 @@ const (
 	stopSyscall   = int32(unix.SIGTRAP | 0x80)
 )
 
+// stopPollInterval is how often attach looks whether the thread has stopped.
+const stopPollInterval = 100 * time.Microsecond
+
+var errNotStopped = errors.New("the main thread of the process hangs in the kernel")
+
 // Attach stops the main thread of a process. The caller must stay locked to its own thread until Detach.
-func Attach(pid int) (*Tracee, error) {
+func Attach(pid int) (*Tracee, error) { return attach(pid, nil) }
+
+// attach returns errNotStopped if timeout comes first. The caller's thread must then end, because nothing
+// else detaches from a thread that has not stopped.
+func attach(pid int, timeout <-chan time.Time) (*Tracee, error) {
 	t := &Tracee{pid: pid}
 	var err error
 	if t.instruction, err = syscallInstruction(pid); err != nil {
 		return nil, err
 	}
-	if err := t.ptrace(unix.PTRACE_SEIZE, unix.PTRACE_O_EXITKILL|unix.PTRACE_O_TRACESYSGOOD); err != nil {
+	if err := t.ptrace(unix.PTRACE_SEIZE, unix.PTRACE_O_TRACESYSGOOD); err != nil {
 		return nil, err
 	}
-	if err = t.ptrace(unix.PTRACE_INTERRUPT, 0); err == nil {
-		err = t.awaitInterrupt()
+
+	err = t.ptrace(unix.PTRACE_INTERRUPT, 0)
+	if err == nil {
+		err = t.awaitInterrupt(timeout)
 	}
+	if errors.Is(err, errNotStopped) {
+		return nil, err
+	}
+
 	if err == nil {
 		err = errors.Join(unix.PtraceGetRegs(pid, &t.registers), t.signalMask(unix.PTRACE_GETSIGMASK, &t.savedSigmask))
+	}
+	if err == nil { // until here the thread is unchanged, and can outlive its tracer
+		err = unix.PtraceSetOptions(pid, unix.PTRACE_O_EXITKILL|unix.PTRACE_O_TRACESYSGOOD)
 	}
 	if err == nil { // no signal handler may run with the injected registers
 		all := ^uint64(0)
@@ -103,7 +122,7 @@ func (t *Tracee) Syscall(number, a, b, c uint64) (uint64, error) {
 		if err := t.ptrace(unix.PTRACE_SYSCALL, signal); err != nil {
 			return 0, err
 		}
-		status, err := t.wait()
+		status, err := t.wait(nil)
 		if err != nil {
 			return 0, err
 		}
@@ -135,7 +154,7 @@ func pendingSignal(status int32) uintptr {
 func (t *Tracee) Detach() (err error) {
 	if t.resumed {
 		if err = errors.Join(t.ptrace(unix.PTRACE_INTERRUPT, 0), t.ptrace(unix.PTRACE_CONT, 0)); err == nil {
-			err = t.awaitInterrupt()
+			err = t.awaitInterrupt(nil)
 		}
 	}
 	if err == nil {
@@ -150,9 +169,9 @@ func (t *Tracee) Detach() (err error) {
 
 // awaitInterrupt waits for the stop requested by PTRACE_INTERRUPT. Any other stop consumes the
 // request, so it is then sent again.
-func (t *Tracee) awaitInterrupt() error {
+func (t *Tracee) awaitInterrupt(timeout <-chan time.Time) error {
 	for {
-		status, err := t.wait()
+		status, err := t.wait(timeout)
 		if err != nil || status&stopInterrupt == stopInterrupt {
 			return err
 		}
@@ -162,15 +181,27 @@ func (t *Tracee) awaitInterrupt() error {
 	}
 }
 
-// wait returns the status of the next ptrace stop. An exit is left for the parent to reap.
-func (t *Tracee) wait() (int32, error) {
+// wait returns the status of the next ptrace stop. An exit is left for the parent to reap. timeout may be nil.
+func (t *Tracee) wait(timeout <-chan time.Time) (int32, error) {
 	const cldTrapped, statusOffset = 4, 24
+	options := unix.WEXITED | unix.WNOWAIT | unix.WALL
+	if timeout != nil {
+		options |= unix.WNOHANG
+	}
+
 	for {
 		var info unix.Siginfo
-		err := unix.Waitid(unix.P_PID, t.pid, &info, unix.WEXITED|unix.WNOWAIT|unix.WALL, nil)
+		err := unix.Waitid(unix.P_PID, t.pid, &info, options, nil)
 		switch {
 		case err == unix.EINTR:
 			continue
+		case err == nil && info.Signo == 0:
+			select {
+			case <-timeout:
+				return 0, errNotStopped
+			case <-time.After(stopPollInterval):
+				continue
+			}
 		case err == unix.ECHILD, err == nil && info.Code != cldTrapped:
 			return 0, os.ErrProcessDone
 		case err != nil:
