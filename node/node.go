@@ -121,7 +121,7 @@ func Run(ctx context.Context, config Config, onReady func(*Node)) (err error) {
 	if err := n.wire(ctx); err != nil {
 		return err
 	}
-	if err := n.base.Peers.StartGate(filepath.Join(config.StateDir, databaseName)); err != nil {
+	if err := n.base.Peers.StartGate(filepath.Join(config.StateDir, databaseName), n.base.Boot.ID()); err != nil {
 		return err
 	}
 	return n.serve(ctx, onReady)

@@ -84,7 +84,7 @@ func IsRevocation(err error) bool { return refusalCode(err) == transport.CodeRep
 // IsRefusedByWitness returns what SetRefusedByWitness has set.
 func (m *Members) IsRefusedByWitness() bool { return m.isRefusedByWitness.Load() }
 
-// SetRefusedByWitness sets whether the witness calls this host revoked, with nobody to contradict it. id is the identity with which
+// SetRefusedByWitness sets whether the witness calls this host revoked. id is the identity with which
 // the witness was asked. The setting holds even if it cannot be stored.
 func (m *Members) SetRefusedByWitness(id *transport.TLSIdentity, isRefused bool) error {
 	m.mu.Lock()

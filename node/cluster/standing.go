@@ -17,10 +17,12 @@ import (
 	"vmctl/store"
 )
 
-// StartGate begins this agent's run, given the path of its database. It must precede every connection.
-func (p *Peers) StartGate(databasePath string) error {
+// StartGate begins this agent's run, given the path of its database and the ID of the host's boot. It must precede every connection.
+func (p *Peers) StartGate(databasePath, bootID string) error {
 	m := p.Members
-	err := m.gate.Start(lineage.PlaceOf(databasePath), m.HasPeers())
+	place := lineage.PlaceOf(databasePath)
+	place.Boot = bootID
+	err := m.gate.Start(place, m.HasPeers())
 	record, _ := m.MembershipAndTLSIdentity()
 	m.requireInstallations(record)
 	return err

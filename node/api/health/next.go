@@ -57,7 +57,7 @@ func stepsForGuests(s api.Status, incident api.Incident, host api.Member, silenc
 // stepsForProtection says how the remaining guests will be protected again.
 func stepsForProtection(s api.Status, incident api.Incident, host api.Member, silence time.Duration) []api.NextStep {
 	if host.Revoked && !s.Cluster.Grown {
-		return []api.NextStep{step(api.NextReplaceHost, "Let a new host join as %s, whose former host cannot return.", host.Name)}
+		return []api.NextStep{step(api.NextReplaceHost, "%s cannot return. Recover its guests, and then let a new host join under its name.", host.Name)}
 	}
 	if host.Revoked {
 		return []api.NextStep{step(api.NextReplaceHost, "Replace or remove %s, which is revoked and cannot return.", host.Name)}

@@ -187,7 +187,7 @@ func forceWarning(g *guest.Guest) string {
 // the guest's removal.
 func (r *Remover) remoteFiles(g *guest.Guest) (deleted, left []api.RemovedGuestFile) {
 	partner := r.Peers.PartnerOf(g.ID)
-	if partner == "" {
+	if partner == "" || r.Peers.IsRemoved(partner) {
 		return nil, nil
 	}
 	now := g.State()

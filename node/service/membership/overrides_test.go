@@ -187,6 +187,10 @@ func (s *scene) leave() {
 		s.T.Errorf("b advises %q", promotion)
 	}
 
+	if strings.Contains(status, "about to start") {
+		s.T.Errorf("b announces a start:\n%s", status)
+	}
+
 	clitest.Follow(s.B, status, "cluster leave")
 	s.watchFormerOwner(true)
 }
@@ -322,6 +326,61 @@ func TestHostLearnsOfItsRemovalFromTheWitness(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Each of two removed hosts takes the other for a member.
+func TestRemovedHostsBootTogether(t *testing.T) {
+	withScene(t, layouts[3], func(s *scene) {
+		witness := s.StartWitness(agenttest.WitnessHost)
+		_, err := s.A.Client.AddWitness(s.T.Context(), witness.Addr, witness.Token())
+		s.Must(err)
+		time.Sleep(5 * time.Second)
+		s.Inject(agenttest.PowerCut, "b", "c")
+		time.Sleep(timeToNotice)
+		s.restore()
+
+		s.CutLink("a", "b")
+		s.CutLink("a", "c")
+		s.Start("c", "b")
+		s.watchFormerOwner(true)
+	})
+}
+
+// A thief must not be able to stop the running guests of hosts that reach each other.
+func TestWitnessStopsNoGuestOfHostsThatAgree(t *testing.T) {
+	withScene(t, layouts[2], func(s *scene) {
+		witness := s.StartWitness(agenttest.WitnessHost)
+		_, err := s.A.Client.AddWitness(s.T.Context(), witness.Addr, witness.Token())
+		s.Must(err)
+		time.Sleep(5 * time.Second)
+
+		s.CutLink("a", "b")
+		s.CutLink("a", "c")
+		clitest.MustRun(s.A, "vmctl cluster revoke b")
+		time.Sleep(timeToNotice)
+		s.WantExecution(s.print, vmtest.Execution{Host: "b", Boot: 1})
+	})
+}
+
+func TestLastHostRestoresAProtectedGuest(t *testing.T) {
+	withScene(t, layouts[3], func(s *scene) {
+		clitest.MustRun(s.B, "vmctl vm rm print --force") // to make room
+		spec := agenttest.Spec("db", specs.ProtectRestart)
+		spec.Protection.ReplicaOn = "c"
+		id := s.B.MustCreate(spec)
+		clitest.MustRun(s.B, "vmctl backup run db")
+		time.Sleep(time.Second)
+		s.Inject(agenttest.PowerCut, "b", "c")
+		time.Sleep(timeToNotice)
+		s.promote()
+		s.remove()
+
+		if output := clitest.MustRun(s.A, "vmctl vm rm db --force"); strings.Contains(output, "is back") {
+			s.T.Errorf("the removal waits for a removed host: %s", output)
+		}
+		clitest.MustRun(s.A, "vmctl backup restore db --start")
+		s.wantOn("a", id)
+	})
 }
 
 // A thief can revoke the remaining host at the witness. That must not be final.

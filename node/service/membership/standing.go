@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"vmctl/ha"
@@ -92,7 +93,7 @@ func (s *Service) storeShutOut(ctx context.Context) {
 		err = errors.Join(err, s.adopter.AdoptRoster(ctx, &next))
 	}
 	if err != nil && ctx.Err() == nil {
-		s.Journal.RecordThrottled(events.Warning, alarmRefused, "", "cannot store that the cluster refuses this host: "+err.Error())
+		s.Log.Warn("cannot store that the cluster refuses this host; will retry", "error", err)
 	}
 }
 
@@ -121,8 +122,12 @@ func (s *Service) callVoters(ctx context.Context) (confirmed []string, isUnanimo
 
 func (s *Service) callWhileInDoubt(ctx context.Context) {
 	members := s.Peers.Members
+	var asking sync.WaitGroup
+	asking.Go(func() { s.askWitnessAfterBoot(ctx) })
 	s.callVoters(ctx)
+	asking.Wait()
 	members.Gate().EndVetting()
+
 	var calledAt time.Time
 	doubtedAt := time.Now()
 	task.Every(ctx, watchInterval, func() {

@@ -4,11 +4,9 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"vmctl/node/cluster"
-	"vmctl/node/events"
 	"vmctl/vm/wait"
 )
 
@@ -20,32 +18,48 @@ const witnessCallInterval = 2 * time.Second
 
 // askWitnessWhileAlone has the witness say whether this host is still in the cluster while no node can, until ctx is done.
 func (s *Service) askWitnessWhileAlone(ctx context.Context) {
-	members := s.Peers.Members
+	isAlone := func() bool { return len(s.Peers.Reachable()) == 0 }
 	for wait.Sleep(ctx, witnessCallInterval) {
-		id := members.Identity()
-		wasRefused := members.IsRefusedByWitness()
-		if id == nil || !members.IsTrusted() || (!wasRefused && len(s.Peers.Reachable()) > 0) {
-			continue
-		}
-
-		isRefused := s.isRefusedByWitness(ctx, wasRefused)
-		store := func() error { return members.SetRefusedByWitness(id, isRefused) }
-		var err error
-		switch {
-		case ctx.Err() != nil:
-		case isRefused:
-			err = store()
-		case wasRefused:
-			err = s.adopter.reloadCoreAfter(ctx, 0, store) // a new core grants the withheld leases again
-		}
-		if err != nil && ctx.Err() == nil {
-			s.Journal.RecordThrottled(events.Warning, alarmRefused, "", "cannot store the witness's answer: "+err.Error())
+		if s.Peers.Members.IsRefusedByWitness() || isAlone() {
+			s.askWitness(ctx, isAlone)
 		}
 	}
 }
 
-// isRefusedByWitness reports whether the witness calls this host revoked, and neither a node nor this host's operator contradicts
-// it. The former answer stands while the witness is silent.
+// askWitnessAfterBoot believes the witness even against other nodes, which may have been removed together with this one. That
+// stops no guest, because none runs yet.
+func (s *Service) askWitnessAfterBoot(ctx context.Context) {
+	if s.Peers.Members.Gate().HasRebooted() {
+		s.askWitness(ctx, func() bool { return true })
+	}
+}
+
+// askWitness stores the witness's answer. isBelieved reports whether a new refusal counts.
+func (s *Service) askWitness(ctx context.Context, isBelieved func() bool) {
+	members := s.Peers.Members
+	id := members.Identity()
+	if id == nil || !members.IsTrusted() {
+		return
+	}
+
+	wasRefused := members.IsRefusedByWitness()
+	isRefused := s.isRefusedByWitness(ctx, wasRefused)
+	store := func() error { return members.SetRefusedByWitness(id, isRefused) }
+	var err error
+	switch {
+	case ctx.Err() != nil:
+	case isRefused && (wasRefused || isBelieved()):
+		err = store()
+	case wasRefused:
+		err = s.adopter.reloadCoreAfter(ctx, 0, store) // a new core grants the withheld leases again
+	}
+	if err != nil && ctx.Err() == nil {
+		s.Log.Warn("cannot store the witness's answer; will retry", "error", err)
+	}
+}
+
+// isRefusedByWitness reports whether the witness calls this host revoked, and this host's operator has not contradicted it by
+// revoking all others. The former answer stands while the witness is silent.
 func (s *Service) isRefusedByWitness(ctx context.Context, former bool) bool {
 	members := s.Peers.Members
 	witness, err := currentWitness(ctx, members, s.core)
@@ -57,8 +71,7 @@ func (s *Service) isRefusedByWitness(ctx context.Context, former bool) bool {
 	}
 
 	err = members.Probe(ctx, witness)
-	isRefused := cluster.IsRevocation(err) || (former && err != nil)
-	return isRefused && len(s.Peers.Reachable()) == 0
+	return cluster.IsRevocation(err) || (former && err != nil)
 }
 
 func (s *Service) unrevokedPeers() []string {
@@ -66,11 +79,10 @@ func (s *Service) unrevokedPeers() []string {
 }
 
 func (s *Service) describeWitnessRefusal() string {
-	var commands []string
-	for _, node := range s.unrevokedPeers() {
-		commands = append(commands, "`vmctl cluster revoke "+node+"`")
+	remedy := "`vmctl cluster revoke NODE --witness-token TOKEN`, with that host's name and a token of `vmctl witness token --cluster NAME`"
+	if others := s.unrevokedPeers(); len(others) == 1 && !s.Peers.IsReachable(others[0]) {
+		remedy = "`vmctl cluster revoke " + others[0] + "`"
 	}
 	return fmt.Sprintf("the witness says that this host was removed or replaced as node %s, or revoked, so it runs no guest. "+
-		"If that is right, run `vmctl cluster leave` here. If a thief has done that with a stolen host, run %s here",
-		s.Node, strings.Join(commands, " and "))
+		"If that is right, run `vmctl cluster leave` here. If a thief has done that with a stolen host, run %s", s.Node, remedy)
 }

@@ -193,6 +193,9 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 	}
 	start := s.planner.GuestRecoveryStatus(g.ID)
 	v.Recovery = &api.RecoveryStatus{State: start.Phase, Reason: start.Text}
+	if !now.IsRunning() && v.Run && s.Peers.IsShutOut() {
+		v.Reason = reasonShutOut
+	}
 	if !now.IsRunning() && v.Run && v.Reason == "" {
 		v.Reason = start.Text
 	}

@@ -47,6 +47,9 @@ func (s *Service) hasSeatEnded(ctx context.Context, uuid string) (bool, error) {
 	hosts := s.Peers.Names()
 	if placement := row.Value.Placement; placement != nil {
 		pair := []string{placement.Owner, placement.Partner}
+		if placement.Owner == s.Node && s.Peers.IsRemoved(placement.Partner) { // nobody is left to undo the removal
+			return true, nil
+		}
 		if slices.Contains(pair, s.Node) {
 			id := seat.ID{UUID: uuid, Number: placement.Seat}
 			retired, err := s.core.Retired(ctx, []ha.GuestID{id.Guest()})
