@@ -34,7 +34,10 @@ func (m *Machine) FinishRelocationCopy(ctx context.Context, diskIndex int) error
 // switched to that image. current is the image in use, and is set even if the cleanup fails. Its
 // path is empty if the image in use is unknown.
 func (m *Machine) CommitOrAbortRelocation(ctx context.Context, diskIndex int, wantedPath string) (current DiskFile, err error) {
-	current.Path, current.Format, err = m.blockDevice(diskIndex).CommitOrAbortRelocation(ctx, wantedPath)
+	err = m.writeThrough.withLock(ctx, func() (err error) {
+		current.Path, current.Format, err = m.blockDevice(diskIndex).CommitOrAbortRelocation(ctx, wantedPath)
+		return err
+	})
 	m.ensureWriteThrough(ctx) // not earlier, because QEMU opens the new image again as it switches
 	return current, err
 }

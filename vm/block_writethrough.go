@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"sync/atomic"
 
 	"vmctl/vm/disk"
 	"vmctl/vm/qmp"
@@ -22,28 +23,68 @@ const writeThroughFDName = "vmctl-write-through"
 // detectsZeroes reports whether QEMU may turn written zeros into holes. O_DSYNC does not make a hole durable.
 func detectsZeroes(d specs.Disk) bool { return !d.Preallocate && !d.DropsFUA() }
 
-// ensureWriteThrough makes the images of the disks that drop FUA write-through.
-// It neither pauses the guest nor drains a disk. A host that forbids ptrace still runs the guest.
+// writeThroughState is the outcome of the last attempt to replace QEMU's descriptors.
+type writeThroughState struct {
+	token     chan struct{} // held while descriptors are replaced or closed, because QEMU reuses their numbers
+	hasFailed atomic.Bool
+}
+
+func (w *writeThroughState) withLock(ctx context.Context, run func() error) error {
+	select {
+	case <-w.token:
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	defer func() { w.token <- struct{}{} }()
+
+	return run()
+}
+
+// RetryWriteThrough returns nil if the images of the disks that drop FUA are write-through. If the last attempt to make
+// them so has failed, it tries again.
+func (m *Machine) RetryWriteThrough(ctx context.Context) error {
+	if !m.writeThrough.hasFailed.Load() {
+		return nil
+	}
+	return m.makeWriteThrough(ctx)
+}
+
+// ensureWriteThrough leaves a failure to RetryWriteThrough, because it must not stop a failover or the adoption of a guest.
 func (m *Machine) ensureWriteThrough(ctx context.Context) {
-	if m.platform.ReplaceFD == nil || !slices.ContainsFunc(m.Spec().Disks, specs.Disk.DropsFUA) {
-		return
+	err := m.makeWriteThrough(ctx)
+	if err != nil {
+		m.log.Warn("cannot make the SATA disks write-through; will retry", "error", err)
+	}
+}
+
+// makeWriteThrough makes the images of the disks that drop FUA write-through. It neither pauses the guest nor drains a disk.
+func (m *Machine) makeWriteThrough(ctx context.Context) error {
+	if m.platform.ReplaceFD == nil || !m.Spec().DropsFUA() {
+		return nil
 	}
 
 	// A file on a dead NFS server blocks every system call, and must not keep the agent from adopting the guest.
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	result := make(chan error, 1)
-	go func() { result <- m.reopenImages(ctx) }()
+	go func() {
+		result <- m.writeThrough.withLock(ctx, func() error {
+			err := m.reopenImages(ctx)
+			m.writeThrough.hasFailed.Store(err != nil)
+			return err
+		})
+	}()
 
 	var err error
 	select {
 	case err = <-result:
 	case <-ctx.Done():
-		err = ctx.Err()
+		err = fmt.Errorf("make the images write-through: %w", ctx.Err())
 	}
 	if err != nil {
-		m.log.Error("a power cut of this host can lose FUA writes to the guest's SATA disks; allow the agent ptrace, or use virtio disks", "error", err)
+		m.writeThrough.hasFailed.Store(true)
 	}
+	return err
 }
 
 func (m *Machine) reopenImages(ctx context.Context) error {

@@ -1,10 +1,13 @@
 package vm
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"vmctl/vm/disk"
@@ -78,6 +81,31 @@ func TestAdoptedSATADiskBecomesWriteThrough(t *testing.T) {
 	resize := exec.CommandContext(t.Context(), r.Host.QEMUImg, "resize", "-f", "raw", path, "2M")
 	if resize.Run() == nil {
 		t.Error("qemu-img can change the image")
+	}
+}
+
+func TestForbiddenPtraceIsReportedUntilItIsAllowed(t *testing.T) {
+	t.Parallel()
+	p, r := realPlatform(t), requestWithBothBuses(t)
+	var isAllowed atomic.Bool
+	replace := p.ReplaceFD
+	p.ReplaceFD = func(pid, fd, replacement int) error {
+		if !isAllowed.Load() {
+			return syscall.EPERM
+		}
+		return replace(pid, fd, replacement)
+	}
+	m := mustStart(t, p, r)
+
+	err := m.RetryWriteThrough(t.Context())
+	if !errors.Is(err, syscall.EPERM) {
+		t.Errorf("got %v without ptrace", err)
+	}
+
+	isAllowed.Store(true)
+	must(t, m.RetryWriteThrough(t.Context()))
+	if !imageDescriptor(t, m, r.Layout.DiskFile(r.Spec.Disks[0], false).Path).IsWriteThrough() {
+		t.Error("the disk is not write-through")
 	}
 }
 

@@ -65,6 +65,8 @@ type Machine struct {
 	images   discardableImages
 	attached attachedReads
 
+	writeThrough writeThroughState
+
 	broadcaster    eventBroadcaster[Event]
 	exclusive      chan struct{} // the lock of WithRunStateLock: receive to lock, send to unlock
 	failureReason  atomic.Value  // the ExitReason passed to KillWithExitReason, or nil
@@ -87,7 +89,7 @@ type Machine struct {
 func NewMachine(p Platform, s specs.Spec, l Layout, guardConn Guard) *Machine {
 	m := &Machine{
 		platform: p, layout: l, log: p.Log.With("vm", s.Name), guard: guardConn,
-		exclusive: newToken(), stopRequested: make(chan struct{}, 1),
+		exclusive: newToken(), stopRequested: make(chan struct{}, 1), writeThrough: writeThroughState{token: newToken()},
 		closing: make(chan struct{}), closeOnce: newToken(), watcherDone: make(chan struct{}), done: make(chan struct{}),
 	}
 	m.spec.Store(&s)

@@ -236,11 +236,13 @@ func (a *Alarms) List() []model.Alarm {
 var migrationBlockingKinds = []ha.AlarmKind{ha.AlarmPeerLost, ha.AlarmWitnessLost, ha.AlarmTiebreakerPending, ha.AlarmStorage, ha.AlarmClock}
 
 // These guest alarms do not prevent automatic migration: all whose kind starts with
-// backupAlarmPrefix, and the other two.
+// backupAlarmPrefix, and the others.
 const (
 	backupAlarmPrefix = "backup-"
 	guestMemoryAlarm  = "guest-memory"
-	deviceAlarm       = "device-missing" // a failback may bring the guest to its device
+	deviceAlarm       = "device-missing"       // a failback may bring the guest to its device
+	qcow2Alarm        = "qcow2-on-sata"        // the disk arrives as a raw file
+	writeThroughAlarm = "write-through-failed" // another host may allow ptrace
 )
 
 // MigrationBlockers returns the texts of the active alarms that prevent automatic migration: one
@@ -250,6 +252,7 @@ func (a *Alarms) MigrationBlockers() (nodeAlarmText string, alarmTextByGuest map
 	for _, alarm := range a.List() {
 		switch {
 		case strings.HasPrefix(alarm.Kind, backupAlarmPrefix), alarm.Kind == guestMemoryAlarm, alarm.Kind == deviceAlarm:
+		case alarm.Kind == qcow2Alarm, alarm.Kind == writeThroughAlarm:
 		case alarm.VM != "":
 			alarmTextByGuest[alarm.VM] = alarm.Text
 		case slices.Contains(migrationBlockingKinds, ha.AlarmKind(alarm.Kind)):

@@ -70,6 +70,7 @@ func (sv *supervisor) supervise(ctx context.Context, m *state.Machine, start las
 	tasks.Go(func() { sv.syncClock(tasksCtx, m) })
 	tasks.Go(func() { sv.hardware.reconcileHardware(tasksCtx, m) })
 	tasks.Go(func() { sv.hardware.attachDevices(tasksCtx, m) })
+	tasks.Go(func() { sv.hardware.keepWriteThrough(tasksCtx, m) })
 	tasks.Go(func() { sv.primary.PersistTPM(tasksCtx, m) })
 	tasks.Go(func() { sv.hardware.persistFirmware(tasksCtx) })
 	tasks.Go(func() { sv.exits.watchForHang(tasksCtx, m) })

@@ -63,6 +63,21 @@ func TestAgentUnit(t *testing.T) {
 	}
 }
 
+// The agent opens the image of a SATA disk through /proc of a QEMU that runs as another user, and then traces that QEMU.
+func TestAgentUnitAllowsWriteThrough(t *testing.T) {
+	settings := readUnit(t, "vmctl.service")
+	for _, key := range []string{"ProtectProc", "PrivatePIDs", "AppArmorProfile", "SELinuxContext"} {
+		if settings[key] != nil {
+			t.Errorf("%s=%q may hide QEMU from the agent", key, settings[key])
+		}
+	}
+	for _, set := range settings["CapabilityBoundingSet"] {
+		if !strings.HasPrefix(set, "~") || strings.Contains(set, "CAP_SYS_PTRACE") || strings.Contains(set, "CAP_DAC_OVERRIDE") {
+			t.Errorf("CapabilityBoundingSet=%s drops what the agent needs", set)
+		}
+	}
+}
+
 func TestWitnessUnit(t *testing.T) {
 	settings := readUnit(t, "vmctl-witness.service")
 	for key, want := range map[string]string{

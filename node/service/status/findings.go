@@ -106,6 +106,10 @@ func redundancyFindings(status api.Status) (findings []doctor.Finding) {
 			findings = append(findings, doctor.Finding{Grade: doctor.GradeWarning, Subject: "disks", Found: alarm.Text,
 				Advice: "check the drive with `dmesg` and `smartctl -a`, or the file server"})
 		}
+		if alarm.Kind == "write-through-failed" || alarm.Kind == "qcow2-on-sata" { // the agent may be more confined than the command
+			findings = append(findings, doctor.Finding{Grade: doctor.GradeWarning, Subject: "SATA disks", Found: alarm.Text,
+				Advice: "see " + alarm.Kind + " in /usr/share/doc/vmctl/docs/reference/alarms.md"})
+		}
 	}
 	return findings
 }
