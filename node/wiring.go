@@ -134,6 +134,7 @@ type parts struct {
 	creator    *guests.Creator
 	editor     *guests.Editor
 	diskEditor *disks.Editor
+	converter  *disks.Converter
 	power      *guests.Power
 	remover    *guests.Remover
 	targets    *backup.Targets
@@ -368,6 +369,7 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	diskEditor := disks.NewEditor(n.base, p.pools, n.hardware, p.capacity, p.storage, p.editor, p.viewer)
 	p.diskEditor = diskEditor
 	diskMover := disks.NewMover(n.base, p.pools, n.hardware, p.capacity, p.storage, p.topology)
+	p.converter = disks.NewConverter(diskMover)
 	p.migrator = migration.NewMigrator(n.base, n.core, n.hardware, p.capacity, p.storage, p.uplinks, p.topology, p.power)
 	n.drainer = migration.NewDrainer(n.base, p.capacity, p.uplinks, p.topology, p.migrator, n.config.ShutdownTimeout, n.config.Host)
 
@@ -386,7 +388,7 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	topology.AddRecoverers(p.recoverers)
 	disks.AddRecoverers(p.recoverers, diskEditor)
 	migration.AddRecoverers(p.recoverers, p.migrator, n.drainer)
-	n.runService(registrar.Run, diskMover.RunCopyBackToUserFiles, p.migrator.RunUplinkEvacuation,
+	n.runService(registrar.Run, diskMover.RunCopyBackToUserFiles, p.converter.Run, p.migrator.RunUplinkEvacuation,
 		func(ctx context.Context) { p.power.Autostart(ctx, n.config.BootID) })
 	return nil
 }
@@ -488,6 +490,6 @@ func (n *Node) collectComponents(p *parts) components.Services {
 		Hardware: n.hardware, Capacity: p.capacity, Devices: n.devices, Storage: p.storage,
 		Membership: n.membership, Reporter: p.reporter, Tiebreaker: n.tiebreaker, Topology: p.topology,
 		Viewer: p.viewer, Status: n.status,
-		Creator: p.creator, Editor: p.editor, Power: p.power, Remover: p.remover, Disks: p.diskEditor,
+		Creator: p.creator, Editor: p.editor, Power: p.power, Remover: p.remover, Disks: p.diskEditor, Converter: p.converter,
 	}
 }

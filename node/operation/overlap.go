@@ -62,6 +62,7 @@ var rules = map[Kind]rule{
 	MoveReplica:     {Placement, 0, background, "move of the replica to {destination}", "its replica is being moved to {destination}"},
 	Remove:          {0, All, brief, "removal", "it is being removed"},
 	ReturnDisk:      {Disks, 0, background, "return of disk {disk}", "disk {disk} is being copied back to its file"},
+	ConvertDisk:     {Disks, 0, background, "conversion of a disk to raw", "a disk is being converted to raw"},
 	Resync:          {All, 0, background, "resync", "its replica is being resynced"},
 	OfflineStream:   {Power, 0, background, "instant restore", "its disks are being streamed"},
 	Protect:         {noun: "return of its protection"},

@@ -55,6 +55,7 @@ const (
 	MovePool        Kind = "move-pool"         // of the pool that holds its disks, which is stored with the pool
 	OfflineStream   Kind = "offline-stream"    // a part of the instant restore of a stopped guest
 	ReturnDisk      Kind = "return-disk"       // to the file that the user has supplied
+	ConvertDisk     Kind = "convert-disk"      // of a SATA disk, from qcow2 to raw
 	Resync          Kind = "resync"            // of a stopped guest's replica
 )
 

@@ -38,4 +38,5 @@ type Services struct {
 	Power      *guests.Power
 	Remover    *guests.Remover
 	Disks      *disks.Editor
+	Converter  *disks.Converter
 }

@@ -174,6 +174,13 @@ func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
 			return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: the disks of pool %s have the format raw", diskName, spec.Name, options.Pool)
 		}
 	}
+	if diskSpec.LosesFUAIn(format) {
+		return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: a power cut can lose commits to a SATA disk in qcow2 format", diskName, spec.Name).
+			WithHint("Omit --format. A raw file is sparse too.")
+	}
+	if diskSpec.DropsFUA() {
+		format = cmp.Or(format, specs.FormatRaw)
+	}
 	format = cmp.Or(format, from.Format)
 	if format != specs.FormatRaw && format != specs.FormatQcow2 {
 		return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: there is no disk format %q: use raw or qcow2", diskName, spec.Name, format)
@@ -244,7 +251,8 @@ func (m *Mover) admit(ctx context.Context, g *guest.Guest, status *api.DiskMove,
 	admitted, err := admission.CheckDiskRelocation(spec.Name, status.Disk, dir, need, relocation.Size, free, force)
 	m.capacity.RecordForced(spec.Name, admitted)
 	status.Warnings = admitted.Warnings
-	if _, tmpfsErr := disk.TmpfsSize(dir); err == nil && tmpfsErr == nil && !force && !relocation.ToUserFile {
+	staysInPlace := relocation.ToUserFile || sameDirectory(dir, filepath.Dir(status.From))
+	if _, tmpfsErr := disk.TmpfsSize(dir); err == nil && tmpfsErr == nil && !force && !staysInPlace {
 		err = api.Errorf(api.Unsafe, "move disk %s of %s: %s is in the host's memory: the disk would be lost when the host restarts",
 			status.Disk, spec.Name, dir)
 	}

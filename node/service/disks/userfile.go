@@ -31,10 +31,15 @@ const (
 	returnRetryInterval = time.Minute            // wait after a failed attempt to copy a disk back
 )
 
+// mayMoveInBackground reports whether this node owns the guest, and nothing is about to change that or its run state.
+func mayMoveInBackground(now state.State) bool {
+	isSettled := now.CheckedForLeftoverQEMU() && now.HasLease() && now.ShouldRun() == now.IsRunning()
+	return now.IsOwner() && !now.Removed() && isSettled && now.IsSteady()
+}
+
 // dueToReturn returns the index of a disk that can be copied back to the user's file now, or -1.
 func dueToReturn(now state.State) int {
-	isSettled := now.CheckedForLeftoverQEMU() && now.HasLease() && now.ShouldRun() == now.IsRunning()
-	if len(now.LocalState().UserFiles) == 0 || !now.IsOwner() || now.Removed() || !isSettled || !now.IsSteady() {
+	if len(now.LocalState().UserFiles) == 0 || !mayMoveInBackground(now) {
 		return -1
 	}
 	return slices.IndexFunc(now.Record().Spec.Disks, func(d specs.Disk) bool {
@@ -105,6 +110,12 @@ func (m *Mover) copyBack(ctx context.Context, g *guest.Guest, now state.State) e
 	if disk.IsHostDevice(diskSpec.Path) {
 		m.Journal.Record(events.Warning, "disk-displaced", g.Name(),
 			fmt.Sprintf("disk %s of %s stays in %s; the device %s is outdated", diskSpec.Name, g.Name(), g.DiskFile(diskSpec).Path, diskSpec.Path))
+		return g.UpdateLocalState(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(diskSpec.Name) })
+	}
+	if diskSpec.LosesFUAIn(diskSpec.Format) {
+		m.Journal.Record(events.Warning, "disk-displaced", g.Name(), fmt.Sprintf(
+			"disk %s of %s stays in %s, because a power cut can lose commits to a SATA disk in qcow2 format; %s is outdated",
+			diskSpec.Name, g.Name(), g.DiskFile(diskSpec).Path, diskSpec.Path))
 		return g.UpdateLocalState(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(diskSpec.Name) })
 	}
 	if f, _ := now.LocalState().UserSuppliedDiskFile(diskSpec.Name); !f.IsSafeToOverwrite() && !disk.IsMissing(f.Path) {

@@ -52,13 +52,16 @@ func (e *Editor) recoverProtection(ctx context.Context, g *guest.Guest, op opera
 		pause, cancel := context.WithTimeout(ctx, interval)
 		err := g.Await(pause, hasEnded)
 		cancel()
-		isIdle := ctx.Err() == nil && guest.IsSettled(g) && !g.Activity().Uses(operation.All) // a busy guest would lose its replica_on
+		isIdle := ctx.Err() == nil && guest.IsSettled(g) && !g.Activity().Has(delaysProtection) // a busy guest would lose its replica_on
 		if err == nil || isIdle && e.protect(ctx, g) == nil {
 			return true, nil
 		}
 	}
 	return false, context.Cause(ctx)
 }
+
+// delaysProtection leaves out the conversion of a disk, which follows an instant restore and may take hours.
+func delaysProtection(h operation.Holder) bool { return h.Uses != 0 && h.Kind != operation.ConvertDisk }
 
 // protect prefers a replica on any node to none. The node that the backup names may be this one, dead, or at another site.
 func (e *Editor) protect(ctx context.Context, g *guest.Guest) error {
