@@ -60,7 +60,7 @@ func vmDiskMoveCommand() *cli.Command {
 			"Use 'original' as DIR to move a disk that was attached with path= back to that file.\n\n" +
 			"With --output json, progress and result are printed as one JSON object per line.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "format", Usage: "convert the disk to `FORMAT`: raw or qcow2; default: unchanged"},
+			&cli.StringFlag{Name: "format", Usage: "convert the disk to `FORMAT`: raw or qcow2; default: unchanged, or raw on SATA"},
 			&cli.BoolFlag{Name: "replica", Usage: "move the disk's replica instead", DisableDefaultText: true},
 			forceFlag("skip the check for free disk space"),
 		},
