@@ -190,13 +190,25 @@ type InstalledQEMU struct {
 // NewInstalledQEMU returns an InstalledQEMU for the executable at the path program.
 func NewInstalledQEMU(program string) *InstalledQEMU { return &InstalledQEMU{program: program} }
 
+// installedTPMFiles returns the paths of swtpm and of libtpms, which defines the format of a TPM's state.
+func installedTPMFiles() []string {
+	program, _ := exec.LookPath("swtpm")
+	multiarch, _ := filepath.Glob("/usr/lib/*-linux-gnu/libtpms.so.0") // the pattern is valid
+	return append(multiarch, "/usr/lib64/libtpms.so.0", program)
+}
+
 // DeviceStateCompatFingerprint returns a string that changes whenever this host's ability to load a
-// saved device state may have changed. It covers the QEMU executable, the CPU microcode and the
+// saved device state may have changed. It covers the QEMU executable, swtpm, the CPU microcode and the
 // boot ID, because a reboot may change the kernel or its settings.
 func (i *InstalledQEMU) DeviceStateCompatFingerprint() (string, error) {
 	id, err := i.programIdentity()
 	if err != nil {
 		return "", err
+	}
+	for _, path := range installedTPMFiles() {
+		if info, err := os.Stat(path); err == nil {
+			id += fmt.Sprintf("-%x.%x", info.Size(), info.ModTime().Unix())
+		}
 	}
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	microcode, _ := os.ReadFile("/sys/devices/system/cpu/cpu0/microcode/version") // absent on a virtualized host

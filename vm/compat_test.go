@@ -208,6 +208,23 @@ func TestStartChecker(t *testing.T) {
 	}
 }
 
+func TestUpgradeOfTheTPMChangesTheFingerprint(t *testing.T) {
+	dir := t.TempDir()
+	t.Setenv("PATH", dir)
+	installed := NewInstalledQEMU("/proc/sys/kernel/ostype")
+	seen := map[string]bool{}
+	for _, content := range []string{"old", "newer"} {
+		if err := os.WriteFile(filepath.Join(dir, "swtpm"), []byte(content), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		id, err := installed.DeviceStateCompatFingerprint()
+		if err != nil || seen[id] {
+			t.Errorf("the %s swtpm has the fingerprint %q, %v", content, id, err)
+		}
+		seen[id] = true
+	}
+}
+
 // TestInstalledQEMUIdentity checks that an upgrade changes QEMU's identity although its path stays
 // the same.
 func TestInstalledQEMUIdentity(t *testing.T) {
