@@ -17,6 +17,7 @@ import (
 	"vmctl/vm"
 	"vmctl/vm/guard"
 	"vmctl/vm/host"
+	"vmctl/vm/specs"
 )
 
 // NodeDeps holds the dependencies that all guests of a node share.
@@ -59,6 +60,8 @@ type Peers interface {
 	replication.Peers
 	// Names returns the other nodes.
 	Names() []string
+	// Offer returns what this host has for its guests.
+	Offer() specs.Offer
 	// CheckAcceptsGuests returns an error if the named node, by its last known state, does not accept guests.
 	CheckAcceptsGuests(node string) error
 }

@@ -8,10 +8,11 @@ import (
 	"vmctl/vm/specs"
 )
 
-// nodeInfos returns what the other nodes have reported of themselves. Peers implements it.
+// nodeInfos returns what the nodes have reported of themselves. Peers implements it.
 type nodeInfos interface {
 	Names() []string
 	Info(node string) cluster.NodeInfo
+	Offer() specs.Offer
 }
 
 // withdrawUDPOffloads sets Spec.NoUDPOffloads before a boot, once every node knows that setting. It cannot be set earlier,
@@ -38,6 +39,10 @@ func (sta *Starter) withdrawUDPOffloads() error {
 // fitHardwareForBoot makes the changes of the guest's hardware that only a boot allows.
 func (sta *Starter) fitHardwareForBoot() error {
 	err := sta.replaceDroppedMachineType()
+	if err != nil {
+		return err
+	}
+	err = sta.storeBootMTUs()
 	if err != nil {
 		return err
 	}

@@ -169,7 +169,12 @@ func (pw *Power) storeDesiredState(ctx context.Context, shouldRun bool) error {
 	if err != nil {
 		return err
 	}
-	return pw.guest.UpdateRecord(func(r *records.Guest) { r.Run = shouldRun })
+	return pw.guest.UpdateRecord(func(r *records.Guest) {
+		r.Run = shouldRun
+		if !shouldRun {
+			r.BootMTUs = nil
+		}
+	})
 }
 
 // dropCheckpointBeforeStart makes sure that a failover of a stopped guest's start boots it. From the moment at which the

@@ -55,6 +55,8 @@ type Guest struct {
 	Pending *specs.Pending `msgpack:"pending,omitempty"`
 	// AlteredSeats are the latest seats that ended after an alteration of the owner's disks, oldest first.
 	AlteredSeats []AlteredSeat `msgpack:"altered_seats,omitempty"`
+	// BootMTUs lasts through failovers, migrations and reboots, until the guest is stopped.
+	BootMTUs specs.BootMTUs `msgpack:"boot_mtus,omitempty" json:",omitempty"`
 }
 
 // OwnProtection returns the protection that the user has configured. During a migration, the spec may have a higher level.
@@ -136,6 +138,7 @@ func (r Guest) NewerThan(other Guest) bool {
 // and would drop: new hardware settings, new load balancing and protection settings, the takeovers and the operations.
 func (r Guest) newerSettings() int {
 	n := len(r.Spec.FieldsUnknownToLastRelease()) + len(r.Spec.Recovery.ApartFrom) + len(r.Takeovers) + len(r.Operations) + len(r.AlteredSeats)
+	n += len(r.BootMTUs)
 	if r.Pending != nil {
 		n++
 	}

@@ -109,21 +109,21 @@ func (o Offer) ShortfallFor(s Spec, needs NICNeeds, node string) Shortfall {
 				"on node %s, run `bridge vlan add dev %s vid %[3]d`, and add that to the network configuration", i, name, nic.VLAN, node, link.FilteredPort)}
 		}
 		if link.mtu() != 0 && link.mtu() < needs[i].MTU {
-			return Shortfall{Text: fmt.Sprintf("nic %d: large packets would be lost there, because %s has an MTU of %d instead of %d: "+
-				"on node %s, run `%s` if its switch port allows that MTU, and set the same in the network configuration",
-				i, name, link.mtu(), needs[i].MTU, node, link.raiseCommand(needs[i].MTU))}
+			return Shortfall{Text: fmt.Sprintf("nic %d: large packets would be lost there, because %s has an MTU of %d instead of %d: %s",
+				i, name, link.mtu(), needs[i].MTU, link.raiseAdvice(node, needs[i].MTU))}
 		}
 	}
 	return Shortfall{}
 }
 
-// raiseCommand returns the shell command that gives the link an MTU.
-func (l Link) raiseCommand(mtu int) string {
+// raiseAdvice says how to give the link of a node an MTU.
+func (l Link) raiseAdvice(node string, mtu int) string {
 	var commands []string
 	for _, crossed := range l.Path {
 		if crossed.MTU < mtu {
 			commands = append(commands, fmt.Sprintf("ip link set dev %s mtu %d", crossed.Name, mtu))
 		}
 	}
-	return strings.Join(commands, " && ")
+	return fmt.Sprintf("on node %s, run `%s` if its switch port allows that MTU, and set the same in the network configuration",
+		node, strings.Join(commands, " && "))
 }

@@ -25,7 +25,8 @@ const (
 	alarmNotProtected = "not-protected"
 	// alarmWouldNotFit is active while a node could not take over the guests of a failed one.
 	alarmWouldNotFit = "would-not-fit"
-	// alarmPeerLacks is active while the partner lacks something that a running guest needs there, such as a bridge.
+	// alarmPeerLacks is active while the partner lacks something that a running guest needs there, such as a bridge,
+	// and while the guest runs on a host that lacks its MTU.
 	alarmPeerLacks = "peer-lacks"
 
 	// The pause between two judgements grows with the number of guests, which keeps their share of a CPU constant.
@@ -102,11 +103,22 @@ func (s *Service) updateCapacityAlarm(site forecast.Site, shortages []forecast.S
 }
 
 func (s *Service) updatePrerequisiteAlarms(risks []forecast.Outcome) {
+	texts := map[string]string{}
 	for _, risk := range risks {
-		s.Alarms.RaiseOrClear(alarmPeerLacks, risk.Guest, true, risk.Sentence())
+		texts[risk.Guest] = risk.Sentence()
+	}
+	for _, g := range s.Guests.List() {
+		loss := g.State().Record().BootMTUs.LossOn(s.Peers.Offer(), g.Spec(), g.NodeName())
+		if loss != "" && g.IsRunning() {
+			texts[g.Name()] = g.Name() + " does not work fully on " + g.NodeName() + ", where it runs: " + loss
+		}
+	}
+
+	for name, text := range texts {
+		s.Alarms.RaiseOrClear(alarmPeerLacks, name, true, text)
 	}
 	for _, alarm := range s.Alarms.List() {
-		if alarm.Kind == alarmPeerLacks && !slices.ContainsFunc(risks, func(o forecast.Outcome) bool { return o.Guest == alarm.VM }) {
+		if alarm.Kind == alarmPeerLacks && texts[alarm.VM] == "" {
 			s.Alarms.RaiseOrClear(alarmPeerLacks, alarm.VM, false, "")
 		}
 	}

@@ -55,9 +55,11 @@ const reasonFailoverWithheld = "its older vmctl would lose acknowledged writes i
 // lacksOnPartner returns what a guest that this node owns would miss on its partner, or "".
 func (s *Viewer) lacksOnPartner(g *guest.Guest) string {
 	now := g.State()
-	lacks := cmp.Or(s.Peers.PartnerLacks(g.Spec()), s.storage.SharedDiskMismatch(g.Spec()),
+	partner := s.Peers.PartnerOf(g.ID)
+	mtuLoss := now.Record().BootMTUs.LossOn(s.Peers.Info(partner).Offer, g.Spec(), partner)
+	lacks := cmp.Or(s.Peers.PartnerLacks(g.Spec()), mtuLoss, s.storage.SharedDiskMismatch(g.Spec()),
 		s.uplinks.LossOnPartner(g.Spec()), now.DiskHealth().SharedLost)
-	if damage := s.Peers.Info(s.Peers.PartnerOf(g.ID)).Fallbacks[g.ID].Damage; damage != "" {
+	if damage := s.Peers.Info(partner).Fallbacks[g.ID].Damage; damage != "" {
 		return "its replica is damaged, and has yet to be rebuilt: " + damage
 	}
 	if lacks == "" && g.Primary.WithholdsFailover(now.Record()) {

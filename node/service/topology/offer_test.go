@@ -41,7 +41,7 @@ func TestSmallerMTUIsNoProtectionButNoObstacleToAFailover(t *testing.T) {
 		for _, mtus := range [][]int{{9000, 1500}, {9000, 9000}, {1500, 1500}, {9000, 1500}} {
 			setMTUs(s, mtus...)
 			time.Sleep(time.Minute)
-			v, isSmaller := s.A.Show("nas"), mtus[1] < mtus[0]
+			v, isSmaller := s.A.Show("nas"), mtus[1] < 9000
 			hasAlarm := slices.ContainsFunc(s.A.Alarms.List(), func(a api.Alarm) bool { return a.Kind == "peer-lacks" })
 			if (v.Covered() == specs.ProtectNone) != isSmaller || strings.Contains(v.Replica.Lacks, command) != isSmaller || hasAlarm != isSmaller {
 				t.Errorf("with the MTUs %v, the guest has protection %s, lacks %q, and the alarm is %v", mtus, v.Covered(), v.Replica.Lacks, hasAlarm)
@@ -56,6 +56,37 @@ func TestSmallerMTUIsNoProtectionButNoObstacleToAFailover(t *testing.T) {
 		s.Inject(agenttest.PowerCut, "a")
 		time.Sleep(10 * time.Second)
 		s.WantExecution(created.UUID, vmtest.Execution{Host: "b", Boot: 2})
+	})
+}
+
+func TestGuestNeedsTheMTUOfItsStartUntilItIsStopped(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		wantAlarm := func(node string, want bool) {
+			t.Helper()
+			time.Sleep(time.Minute)
+			alarms := s.Agent(node).Alarms.List()
+			hasAlarm := slices.ContainsFunc(alarms, func(a api.Alarm) bool {
+				return strings.Contains(a.Text, "where it runs") && strings.Contains(a.Text, "on node "+node+", run `ip link set dev tap0 mtu 9000`")
+			})
+			if hasAlarm != want {
+				t.Fatalf("the alarms of %s are %v", node, alarms)
+			}
+		}
+		setMTUs(s, 9000, 9000)
+		s.A.MustRun(specOnTap())
+		wantAlarm("a", false)
+
+		setMTUs(s, 1500, 9000)
+		wantAlarm("a", true)
+		setMTUs(s, 9000, 1500)
+		wantAlarm("a", false)
+
+		s.Inject(agenttest.PowerCut, "a")
+		wantAlarm("b", true)
+
+		s.Must(s.B.Do("nas", api.Kill))
+		s.Must(s.B.Do("nas", api.Start))
+		wantAlarm("b", false)
 	})
 }
 

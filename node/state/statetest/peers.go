@@ -8,6 +8,7 @@ import (
 
 	"vmctl/ha/wire"
 	"vmctl/node/cluster"
+	"vmctl/vm/specs"
 )
 
 // FakePeers is node a's view of a pair with node b, which answers no request. Its methods stand in for those of
@@ -29,6 +30,7 @@ func (p *FakePeers) LastSeen(string) time.Time              { return p.SeenAt }
 func (p *FakePeers) UnreachableSince(string) time.Time      { return time.Time{} }
 func (p *FakePeers) Info(string) cluster.NodeInfo           { return p.Advertised }
 func (p *FakePeers) Names() []string                        { return []string{"b"} }
+func (p *FakePeers) Offer() specs.Offer                     { return specs.Offer{} }
 func (p *FakePeers) CheckAcceptsGuests(string) error        { return p.Refusal }
 func (p *FakePeers) HasBetterPath(string, net.Addr) bool    { return false }
 func (p *FakePeers) SyncWith(context.Context, string) error { return errNoAnswer }
