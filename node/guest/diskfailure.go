@@ -243,8 +243,20 @@ func (w *diskWatcher) assess(ctx context.Context, now time.Time) (failure string
 	if onShared {
 		health.Failure, health.SharedLost = "", failure
 	}
+	health.Failure = cmp.Or(w.findTruncation(ctx), health.Failure)
 	w.guest.SetDiskHealth(health)
 	return health.Failure
+}
+
+// findTruncation describes an image that was cut short, or returns "". It leaves storage that hangs to the stall detector.
+func (w *diskWatcher) findTruncation(ctx context.Context) string {
+	ctx, cancel := context.WithTimeout(ctx, diskCheckInterval/4)
+	defer cancel()
+	err := w.guest.CheckOpenImages(ctx, w.machine)
+	if !errors.Is(err, disk.ErrDamaged) {
+		return ""
+	}
+	return err.Error()
 }
 
 // diskPaths returns the names under which QEMU may have the guest's disks open. Its other files, such as
@@ -285,7 +297,8 @@ func (df *diskFailover) failOverForDisk(ctx context.Context, failure string, inU
 	}
 	if inUse {
 		df.storeDiskFailure(ctx, failure)
-		err := df.bounces.check(g.Name(), time.Now(), func() bool { return df.images.probeDisks(ctx) != "" })
+		isHostAtFault := func() bool { return g.State().Machine().ImageDamage() != nil || df.images.probeDisks(ctx) != "" }
+		err := df.bounces.check(g.Name(), time.Now(), isHostAtFault)
 		if err != nil {
 			return err
 		}

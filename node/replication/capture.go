@@ -108,6 +108,9 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 		}
 	}()
 	s.recoverInterrupted(ctx, m)
+	if err := s.guest.CheckOpenImages(ctx, m); err != nil {
+		return capture, err
+	}
 	if err := os.Mkdir(viewsDir(s.guest), 0o700); err != nil {
 		return capture, fmt.Errorf("create the directory for the point-in-time capture: %w", err)
 	}
@@ -166,10 +169,10 @@ func (s *SnapshotCapturer) CaptureOffline(ctx context.Context, opts CaptureOptio
 }
 
 // CheckValid returns an error if the capture is of a stopped guest that has since been started or
-// has changed owner. The disks may then no longer have the captured content.
+// has changed owner, or if an image was cut short. The disks may then no longer have the captured content.
 func (i *SnapshotCapture) CheckValid() error {
 	if i.machine != nil {
-		return nil // a live capture fails the reads once it is lost
+		return i.capturer.guest.CheckOpenImages(context.Background(), i.machine) // any other loss fails the reads
 	}
 	return checkStillStopped(i.capturer.guest.State())
 }

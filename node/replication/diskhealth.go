@@ -30,7 +30,7 @@ var errOwnDiskFailed = errors.New("a disk of the guest has failed on its owner, 
 // replication, but the replica is then the good copy: it must be neither marked outdated nor resynced.
 func awaitHealthyDisks(ctx context.Context, g *state.Guest) error {
 	return g.Await(ctx, func(now *state.State) bool {
-		return now.DiskHealth() == state.DiskHealth{} && now.LocalState().DiskFailure == ""
+		return now.DiskHealth() == state.DiskHealth{} && now.LocalState().DiskFailure == "" && now.Machine().ImageDamage() == nil
 	})
 }
 

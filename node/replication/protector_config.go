@@ -64,6 +64,7 @@ func (s *protectorConfigurer) protectorConfig(m *state.Machine, level string, di
 			MayGrow:           func() bool { return s.guest.Spec().Protection.HotSet == 0 },
 		},
 	}
+	config.CheckSource = func(ctx context.Context) error { return s.guest.CheckOpenImages(ctx, m) }
 	config.Disks = mirroredDisks(m.Spec(), disks)
 	if (specs.Protection{Level: level}).ResumesOnFailover() {
 		config.RAMPath, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())

@@ -45,6 +45,7 @@ type Machine struct {
 	Devices atomic.Pointer[map[string]error]
 
 	serial serialConsole
+	images openImages
 }
 
 // KillNow kills QEMU through its pidfd without waiting.
@@ -63,6 +64,7 @@ func (m *Machine) Close() {
 	}
 	m.ResumedCapture.Close()
 	m.serial.close()
+	go m.images.close()
 	_ = m.Machine.Close()
 	_ = m.Guard().Close()
 }

@@ -72,6 +72,19 @@ func TestDamagedImagesSpareTheReplica(t *testing.T) {
 			return expectOnB(u, dataOf(guest))
 		}
 	}
+	emptyUnderGuest := func(guest, format string) func(*site) string {
+		return func(s *site) string {
+			u := create(s, guest, ",format="+format)
+			u.mustRun(s.A, "vm", "start", guest)
+			s.awaitProtected(s.A, guest)
+			u.mustRun(s.A, "snapshot", "create", guest, "intact", "--no-memory")
+			before, err := os.Stat(u.path)
+			s.must(err)
+			s.must(cmp.Or(os.Truncate(u.path, 0), os.Truncate(u.path, before.Size()))) // as a write at its end would
+			s.vmctl(s.A, "vm", "verify", guest)
+			return expectOnB(u, dataOf(guest))
+		}
+	}
 	// rot damages an image behind a QEMU's back, so that no fingerprint shows it.
 	rot := func(u userDisk, offset int64) {
 		u.mustRun(u.A, "vm", "start", u.guest)
@@ -150,10 +163,12 @@ func TestDamagedImagesSpareTheReplica(t *testing.T) {
 			u.mustRun(s.A, "vm", "start", u.guest)
 			s.awaitProtected(s.A, u.guest)
 			s.must(halve(u.path))
-			u.mustRun(s.A, "vm", "kill", u.guest)
+			s.vmctl(s.A, "vm", "kill", u.guest) // the guest may be failing over
 			s.vmctl(s.A, "vm", "start", u.guest)
 			return expectOnB(u, dataOf(u.guest))
 		}},
+		{name: "a running guest's raw image is emptied", reproduce: emptyUnderGuest("emptied1", "raw")},
+		{name: "a running guest's qcow2 image is emptied", reproduce: emptyUnderGuest("emptied2", "qcow2")},
 		{name: "a crash tears a qcow2 image", reproduce: func(s *site) string {
 			u := create(s, "crashed", ",format=qcow2")
 			u.mustRun(s.A, "vm", "start", u.guest)

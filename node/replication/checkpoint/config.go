@@ -82,6 +82,8 @@ type ProtectorConfig struct {
 	SpecHash            []byte           // hash of the spec that the device state belongs to
 	SequenceCounterPath string           // path of the sequence counter file
 	Disks               []MirroredDisk
+	// CheckSource is mirror.Options.CheckSource.
+	CheckSource func(context.Context) error
 	// DiskFiles returns the current paths of the disk images. It may be nil.
 	DiskFiles          func() []string
 	Mirror             DiskMirror                     // mirrors Disks

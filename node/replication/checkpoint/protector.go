@@ -204,6 +204,7 @@ func (p *Protector) serveDisks(ctx context.Context) (err error) {
 		AckTimeout:          config.ackDeadline,
 		OnFlush:             p.startWriteBack,
 		OnWrite:             p.onDiskWrite,
+		CheckSource:         config.CheckSource,
 	}
 	if config.DiskPolicy != nil {
 		options.RateLimit = config.DiskPolicy.ResyncRate

@@ -51,6 +51,10 @@ func (l *link) extendIfHole(b *batch, sources *sources) bool {
 // resyncHole compares an all-zero batch with the replica and zeroes the chunks that differ, at most
 // batchSize bytes at a time.
 func (l *link) resyncHole(b *batch) error {
+	if err := l.r.checkSource(l.ctx); err != nil {
+		return err
+	}
+
 	l.r.mu.Lock()
 	wasDiscarded := l.ready
 	l.r.mu.Unlock()

@@ -87,6 +87,10 @@ type Options struct {
 	MaxWriteStall       time.Duration // how long a write may wait for a responsive peer that makes no progress (default 5 s)
 	MarkOutdatedTimeout time.Duration // timeout for one MarkReplicaOutdated call (default 3 s)
 
+	// CheckSource fails if what has been read from the live disks cannot be trusted. It is called before a difference
+	// is held against the replica, and may be nil.
+	CheckSource func(context.Context) error
+
 	// Outdated is set if, at startup, the replica is durably outdated or does not exist.
 	Outdated bool
 	// IsGuestHeld is set if the guest does not run until a link is up. No earlier write then waits for a flush.

@@ -241,6 +241,11 @@ func (l *link) resyncBatch(b *batch, buf []byte, sources *sources) error {
 		return l.ctx.Err()
 	}
 	runs := differingRuns(buf, call)
+	if len(runs) > 0 {
+		if err := l.r.checkSource(l.ctx); err != nil {
+			return err
+		}
+	}
 	endTransfer := l.beginResyncTransfer(runs)
 	defer endTransfer()
 	last := l.sendDiffering(b, buf, runs)
@@ -253,6 +258,13 @@ func (l *link) resyncBatch(b *batch, buf []byte, sources *sources) error {
 	case <-l.ctx.Done(): // sendLoop may still read buf, so the caller must not reuse it
 		return l.ctx.Err()
 	}
+}
+
+func (r *Replicator) checkSource(ctx context.Context) error {
+	if r.opts.CheckSource == nil {
+		return nil
+	}
+	return r.opts.CheckSource(ctx)
 }
 
 // requestHashes asks the peer for the hashes of a batch.

@@ -84,6 +84,10 @@ func (r *Replicator) Verify(ctx context.Context, progress func(VerifyResult)) (V
 					return v, pass.explainError(ctx, err)
 				}
 				if len(v.Differs) > 0 {
+					if err := r.checkSource(ctx); err != nil {
+						v.Differs = nil
+						return v, pass.explainError(ctx, err)
+					}
 					progress(v)
 					return v, pass.reportMismatch(caller)
 				}
