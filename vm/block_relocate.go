@@ -38,7 +38,9 @@ func (m *Machine) CommitOrAbortRelocation(ctx context.Context, diskIndex int, wa
 		current.Path, current.Format, err = m.blockDevice(diskIndex).CommitOrAbortRelocation(ctx, wantedPath)
 		return err
 	})
-	m.ensureWriteThrough(ctx) // not earlier, because QEMU opens the new image again as it switches
+
+	// Not earlier, because QEMU opens the new image again as it switches. It may have switched although ctx has ended.
+	m.ensureWriteThrough(context.WithoutCancel(ctx))
 	return current, err
 }
 

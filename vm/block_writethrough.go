@@ -123,7 +123,12 @@ func (m *Machine) reopenWriteThrough(ctx context.Context, path string) (err erro
 			err = errors.Join(err, m.replaceDescriptor(ctx, image, old))
 		}
 	}
-	return err
+	if err != nil {
+		return err
+	}
+
+	// Writes through the old descriptor may still be cached, even if an earlier attempt has replaced it.
+	return disk.Sync(path)
 }
 
 func (m *Machine) replaceDescriptor(ctx context.Context, image os.FileInfo, old disk.Descriptor) (err error) {

@@ -1,6 +1,7 @@
 package vm
 
 import (
+	"context"
 	"errors"
 	"os"
 	"os/exec"
@@ -155,6 +156,46 @@ func TestRelocatedSATADiskIsWriteThrough(t *testing.T) {
 	if turnsZerosIntoHoles(t, m, alternateNodes(0)) {
 		t.Error("the disk turns zeros into holes")
 	}
+}
+
+func TestCancelledRelocationLeavesTheDiskWriteThrough(t *testing.T) {
+	t.Parallel()
+	m := mustStart(t, realPlatform(t), requestWithBothBuses(t))
+	to := DiskFile{Path: filepath.Join(shortDir(t), "moved"), Format: specs.FormatRaw}
+	must(t, os.WriteFile(to.Path, make([]byte, specs.MiB), 0o600))
+	must(t, m.StartRelocation(t.Context(), 0, to, func(int64, int64) {}))
+	must(t, m.StopCPUs(t.Context()))
+	must(t, m.FinishRelocationCopy(t.Context(), 0))
+
+	// The caller gives up just as QEMU has switched.
+	_, _, err := m.blockDevice(0).CommitOrAbortRelocation(t.Context(), to.Path)
+	must(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	_, _ = m.CommitOrAbortRelocation(ctx, 0, to.Path)
+
+	if got := imageDescriptor(t, m, to.Path); !got.IsWriteThrough() {
+		t.Errorf("the new image has the flags %#o", got.Flags)
+	}
+}
+
+// The test sees the sync by its failure: the image loses its name during the swap.
+func TestImageIsSyncedAfterTheSwap(t *testing.T) {
+	t.Parallel()
+	p, r := realPlatform(t), requestWithBothBuses(t)
+	path, replace := r.Layout.DiskFile(r.Spec.Disks[0], false).Path, p.ReplaceFD
+	p.ReplaceFD = nil
+	m := mustStart(t, p, r)
+
+	m.platform.ReplaceFD = func(pid, fd, replacement int) error {
+		return errors.Join(replace(pid, fd, replacement), os.Rename(path, path+".away"))
+	}
+	if err := m.makeWriteThrough(t.Context()); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("got %v, want the failure of the sync", err)
+	}
+
+	must(t, os.Rename(path+".away", path))
+	must(t, m.RetryWriteThrough(t.Context()))
 }
 
 // turnsZerosIntoHoles matters because a hole is not durable until the next flush, whatever the descriptor's flags.
