@@ -27,13 +27,14 @@ type BlockDevice struct {
 	Limits     specs.Limits // shared by all of the guest's disks
 
 	images *discardableImages // nil if nothing changes the image without QEMU
+	views  *viewServer        // nil if nothing watches the guest's disk errors
 }
 
 func (m *Machine) blockDevice(i int) BlockDevice {
 	d := m.Spec().Disks[i]
 	return BlockDevice{
 		Monitor: m.monitor, SlotNumber: m.Spec().DiskSlotNumber(i), Name: d.Name, Preallocated: d.Preallocate,
-		DetectsZeroes: detectsZeroes(d), ThrottleID: DiskThrottleID(m.Spec(), i), Limits: m.Spec().Limits, images: &m.images,
+		DetectsZeroes: detectsZeroes(d), ThrottleID: DiskThrottleID(m.Spec(), i), Limits: m.Spec().Limits, images: &m.images, views: &m.views,
 	}
 }
 

@@ -47,7 +47,10 @@ const scratchJobPrefix = "scratch"
 
 func (d BlockDevice) scratchJobID() string { return fmt.Sprint(scratchJobPrefix, d.SlotNumber) }
 
-func (d BlockDevice) backupJobID() string { return fmt.Sprintf("view%d", d.SlotNumber) }
+// backupJobPrefix starts the ID of each view's backup job.
+const backupJobPrefix = "view"
+
+func (d BlockDevice) backupJobID() string { return fmt.Sprint(backupJobPrefix, d.SlotNumber) }
 
 func (d BlockDevice) cbwNode() string { return fmt.Sprintf("c%d", d.SlotNumber) }
 
@@ -138,6 +141,7 @@ func (v PointInTimeViews) Prepare(ctx context.Context, socket, scratchDir string
 	if err != nil {
 		return nil, err
 	}
+	v[0].views.set(server)
 
 	for _, d := range v {
 		if err := d.addScratchNodes(ctx, socket, sizes[d.Name]); err != nil {

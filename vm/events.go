@@ -1,6 +1,7 @@
 package vm
 
 import (
+	"context"
 	"encoding/json"
 	"strings"
 	"sync"
@@ -49,6 +50,9 @@ const (
 	// EventMonitorLost reports that QEMU is running but the monitor connection is lost. The caller
 	// should close the Machine and connect to the same QEMU with a new one.
 	EventMonitorLost EventKind = "monitor-lost"
+
+	// eventViewError is a failed write that a point-in-time view may have caused. It is not published.
+	eventViewError EventKind = "view-error"
 )
 
 // Event is a change in the lifecycle of a guest.
@@ -75,6 +79,9 @@ type runStateTracker struct {
 	DiskError DiskError // the error of the last EventDiskError
 	// Since the guest last resumed, an error has paused it for a lack of space or quota, or for another reason.
 	PausedForSpace, PausedForFailure bool
+
+	backupJobs int           // how many disks have a point-in-time view that the guest's writes pass through
+	retryDelay time.Duration // of the last eventViewError
 }
 
 // Apply processes one QMP event. It returns the kind of event to publish immediately, or "" if
@@ -85,6 +92,8 @@ func (t *runStateTracker) Apply(name string, data json.RawMessage) (kind EventKi
 		Reason string `json:"reason"`
 		Action string `json:"action"`
 		Device string `json:"device"`
+		JobID  string `json:"id"`
+		Status string `json:"status"`
 	}
 	_ = json.Unmarshal(data, &detail) // many events have no data; all fields are optional
 	switch name {
@@ -117,7 +126,19 @@ func (t *runStateTracker) Apply(name string, data json.RawMessage) (kind EventKi
 		// An exiting QEMU detaches its disks, and then fails the requests that were still queued.
 		if isExiting := t.Evidence.Cause != ""; ok && !(isExiting && strings.EqualFold(failure.Reason, syscall.ENOMEDIUM.Error())) {
 			t.DiskError = failure
+			if t.backupJobs > 0 && detail.Action == "stop" && failure.Operation == "write" {
+				t.retryDelay = viewRetryDelay(data)
+				return eventViewError
+			}
 			return EventDiskError
+		}
+	case "JOB_STATUS_CHANGE":
+		switch {
+		case !strings.HasPrefix(detail.JobID, backupJobPrefix):
+		case detail.Status == "created":
+			t.backupJobs++
+		case detail.Status == "null":
+			t.backupJobs = max(0, t.backupJobs-1) // an earlier agent may have started the job
 		}
 	case "BLOCK_JOB_ERROR":
 		if !strings.HasPrefix(detail.Device, scratchJobPrefix) { // that job touches no disk
@@ -161,6 +182,7 @@ type watcher struct {
 	machine *Machine
 	events  <-chan qmp.Event
 	tracker runStateTracker
+	retried chan error // the result of retryWithoutViews; nil unless that runs
 }
 
 func (w *watcher) run() {
@@ -197,6 +219,12 @@ func (w *watcher) run() {
 			case w.tracker.State != before:
 				debounce.Reset(runStateDebounce)
 			}
+		case err := <-w.retried:
+			w.retried = nil
+			if err != nil {
+				w.machine.log.Warn("cannot repeat a failed write without the capture of the disks", "error", err)
+				w.publish(Event{Kind: EventDiskError, Time: time.Now(), DiskError: w.tracker.DiskError})
+			}
 		case <-debounce.C:
 			if w.tracker.MarkReported() {
 				w.publish(Event{Kind: EventRunState, Time: time.Now()})
@@ -222,9 +250,29 @@ func (w *watcher) handle(e qmp.Event) {
 
 	kind := w.tracker.Apply(e.Name, e.Data)
 	w.machine.onlyLacksSpace.Store(w.tracker.PausedForSpace && !w.tracker.PausedForFailure)
-	if kind != "" {
+	switch kind {
+	case "":
+	case eventViewError:
+		w.startRetry()
+	default:
 		w.publish(Event{Kind: kind, Time: e.Time, DiskError: w.tracker.DiskError})
 	}
+}
+
+// startRetry runs retryWithoutViews in the background. One run covers all writes that have failed through the views.
+func (w *watcher) startRetry() {
+	if w.retried != nil {
+		return
+	}
+	w.machine.log.Warn("a write has failed during a capture of the disks; ending the capture and repeating the write", "error", w.tracker.DiskError.String())
+
+	retried := make(chan error, 1)
+	w.retried = retried
+	time.AfterFunc(w.tracker.retryDelay, func() {
+		ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
+		defer cancel()
+		retried <- w.machine.retryWithoutViews(ctx)
+	})
 }
 
 // drain processes the events that QEMU sent before it exited.

@@ -64,6 +64,7 @@ type Machine struct {
 	screen   screenCopier
 	images   discardableImages
 	attached attachedReads
+	views    viewServer
 
 	writeThrough writeThroughState
 

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"sync/atomic"
 	"syscall"
 
 	"vmctl/vm/nbd"
@@ -70,7 +71,8 @@ type Server struct {
 	socket   string
 
 	failed  chan struct{}
-	failure error // set before failed is closed
+	failure error                 // set before failed is closed
+	aborted atomic.Pointer[error] // the cause that was passed to Abort
 }
 
 // Start starts a server on a Unix socket, and returns once it answers. The caller must stop it.
@@ -85,6 +87,9 @@ func Start(ctx context.Context, socket string, config Config) (*Server, error) {
 	go func() {
 		reason := readStatus(s.status, ready)
 		s.failure = fmt.Errorf("keep the data that the guest overwrites in %s: %s", config.Dir, reason)
+		if cause := s.aborted.Load(); cause != nil {
+			s.failure = *cause
+		}
 		close(s.failed)
 		_ = s.command.Wait() // the status has said more than the exit code can
 	}()
@@ -163,6 +168,20 @@ func (s *Server) Err() error {
 		return s.failure
 	default:
 		return nil
+	}
+}
+
+// Abort ends the server, and returns once it can answer no reader. Err then returns cause, unless the
+// server had already ended.
+func (s *Server) Abort(ctx context.Context, cause error) error {
+	s.aborted.Store(&cause)
+	_ = s.command.Process.Kill() // it may have exited
+
+	select {
+	case <-s.failed:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("end the process %s: %w", processName, context.Cause(ctx))
 	}
 }
 
