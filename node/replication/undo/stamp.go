@@ -58,8 +58,8 @@ func readStamp(logBase string) (s stamp) {
 // stampLag is how far a stamp that a power cut has left can be behind the image. Linux writes it back after half a minute.
 const stampLag = int64(time.Minute)
 
-// admits reports whether replication can have left an image with this inode and modification time.
-func (s stamp) admits(inode uint64, modified int64, boot Boot) bool {
+// admits reports whether replication can have left an image with this inode, modification time and change time.
+func (s stamp) admits(inode uint64, modified, changed int64, boot Boot) bool {
 	booted := boot.Time.UnixNano()
 	switch {
 	case s.IsModified:
@@ -68,6 +68,8 @@ func (s stamp) admits(inode uint64, modified int64, boot Boot) bool {
 		return true
 	case s.Boot == boot.sum():
 		return inode == s.Inode && s.From <= modified && modified <= s.Until
+	case modified < s.From && changed > s.Until: // an older copy was put back; a power cut sets both times back
+		return false
 	case s.IsFinal:
 		return modified <= s.Until
 	case s.Until >= booted, modified <= s.Until+stampLag: // the clock may have been set back, as on a host without a clock battery
@@ -82,7 +84,8 @@ func CheckImage(path, logBase string, boot Boot) error {
 	if err != nil {
 		return err
 	}
-	if !readStamp(logBase).admits(inodeOf(info), info.ModTime().UnixNano(), boot) {
+	changed := info.Sys().(*syscall.Stat_t).Ctim.Nano()
+	if !readStamp(logBase).admits(inodeOf(info), info.ModTime().UnixNano(), changed, boot) {
 		return fmt.Errorf("%s: %w", path, ErrModified)
 	}
 	return nil

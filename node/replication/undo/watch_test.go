@@ -150,9 +150,29 @@ func TestStampAdmits(t *testing.T) {
 		"the clock was set back at that boot": {open, 7, 150, Boot{ID: "next", Time: time.Unix(50, 0)}, true},
 		"the clock is behind the last writes": {open, 7, 230, Boot{ID: "next", Time: time.Unix(210, 0)}, true},
 	} {
-		if got := c.stamp.admits(c.inode, c.modified*second, c.boot); got != c.want {
+		if got := c.stamp.admits(c.inode, c.modified*second, c.modified*second, c.boot); got != c.want {
 			t.Errorf("%s: admitted is %v", name, got)
 		}
+	}
+}
+
+func TestOlderCopyIsNoticedAfterAReboot(t *testing.T) {
+	for name, isFinal := range map[string]bool{"shutdown": true, "power cut": false} {
+		t.Run(name, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "image")
+			written := time.Now().Add(-time.Hour)
+			left := stamp{Boot: thisBoot.sum(), From: written.UnixNano(), Until: written.UnixNano(), IsFinal: isFinal}
+			next := Boot{ID: "next", Time: time.Now().Add(time.Hour)}
+			err := errors.Join(openWatched(t, path).Close(), os.WriteFile(stampPath(path), left.encode(), 0o600))
+			if err := errors.Join(err, os.Chtimes(path, written, written), CheckImage(path, path, next)); err != nil {
+				t.Fatalf("with only a new change time: %v", err)
+			}
+
+			older := written.Add(-time.Second)
+			if err := errors.Join(os.Chtimes(path, older, older), CheckImage(path, path, next)); !errors.Is(err, ErrModified) {
+				t.Errorf("the check returns %v", err)
+			}
+		})
 	}
 }
 
