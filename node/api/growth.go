@@ -52,6 +52,8 @@ type ClusterGrower interface {
 type ClusterPromoter interface {
 	// PromoteWithHostsOff is like Promote, and names further nodes that the user has confirmed to be powered off.
 	PromoteWithHostsOff(ctx context.Context, guestName string, confirmPeerOff bool, off []string) (VM, error)
+	// PromoteAcceptingLoss is like PromoteWithHostsOff, but also promotes a damaged replica.
+	PromoteAcceptingLoss(ctx context.Context, guestName string, confirmPeerOff bool, off []string) (VM, error)
 }
 
 // OthersUsageReporter reports the resource counters of all other nodes that answer.
@@ -113,6 +115,12 @@ func (c *Client) SetClusterOptions(ctx context.Context, options ClusterOptions) 
 // PromoteWithHostsOff is like Promote, and names further nodes that the user has confirmed to be powered off.
 func (c *Client) PromoteWithHostsOff(ctx context.Context, guestName string, confirmPeerOff bool, off []string) (out VM, err error) {
 	return out, c.callVM(ctx, http.MethodPost, "ha", guestName, "/promote", promoteRequest{ConfirmPeerOff: confirmPeerOff, ConfirmOff: off}, &out)
+}
+
+// PromoteAcceptingLoss is like PromoteWithHostsOff, but also promotes a damaged replica.
+func (c *Client) PromoteAcceptingLoss(ctx context.Context, guestName string, confirmPeerOff bool, off []string) (out VM, err error) {
+	in := promoteRequest{ConfirmPeerOff: confirmPeerOff, ConfirmOff: off, AcceptLoss: true}
+	return out, c.callVM(ctx, http.MethodPost, "ha", guestName, "/promote", in, &out)
 }
 
 // OthersUsage returns the resource counters of all other nodes that answer.

@@ -10,6 +10,7 @@ type (
 	promoteRequest struct {
 		ConfirmPeerOff bool     `json:"confirm_peer_off"`
 		ConfirmOff     []string `json:"confirm_off,omitempty"` // further nodes of a grown cluster that are powered off
+		AcceptLoss     bool     `json:"accept_loss,omitempty"` // promote even a damaged replica
 	}
 	initRequest struct {
 		Name   string `json:"name"`
@@ -42,6 +43,9 @@ func (b *Backend) explainPlacement(r request) (FailoverExplanation, error) {
 }
 
 func (b *Backend) promote(r request, in promoteRequest) (VM, error) {
+	if in.AcceptLoss {
+		return b.Promoter.PromoteAcceptingLoss(r.Context(), r.guest(), in.ConfirmPeerOff, in.ConfirmOff)
+	}
 	if len(in.ConfirmOff) > 0 {
 		return b.Promoter.PromoteWithHostsOff(r.Context(), r.guest(), in.ConfirmPeerOff, in.ConfirmOff)
 	}

@@ -42,6 +42,7 @@ func haCommand() *cli.Command {
 					Name: "remove-off-hosts", DisableDefaultText: true,
 					Usage: "first remove the nodes that are off from the cluster, for good",
 				},
+				&cli.BoolFlag{Name: "accept-loss", Usage: "use a damaged replica as it is, because the owner is lost for good", DisableDefaultText: true},
 			},
 			Action: haPromote,
 		},
@@ -270,7 +271,11 @@ func haPromote(c *cli.Context) error {
 			return err
 		}
 	}
-	v, err := agentClient(c).PromoteWithHostsOff(c.Context, args[0], c.Bool("confirm-peer-off"), off)
+	promote := agentClient(c).PromoteWithHostsOff
+	if c.Bool("accept-loss") {
+		promote = agentClient(c).PromoteAcceptingLoss
+	}
+	v, err := promote(c.Context, args[0], c.Bool("confirm-peer-off"), off)
 	if err != nil {
 		return err
 	}

@@ -43,7 +43,13 @@ func (r Router) TakeOverForCommand(ctx context.Context, guestName string) (isOwn
 	case g.IsOwner():
 		return false, api.Errorf(api.Failed, "take %s over from node %s: %v", guestName, owner, err).WithHint("See `vmctl ha why %s`.", guestName)
 	}
-	return false, api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer; node %s cannot take it over: %s",
-		guestName, owner, r.node, r.peers.WithVoterNames(api.AsError(err).Message)).
+
+	refusal := api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer; node %s cannot take it over: %s",
+		guestName, owner, r.node, r.peers.WithVoterNames(api.AsError(err).Message))
+	if g.Secondary.DamageToAccept(ctx) != nil {
+		return false, refusal.WithHint("Bring node %s back: it has the intact disks. If it is off and lost for good, "+
+			"`vmctl ha promote %s --confirm-peer-off --accept-loss` on node %s takes the damaged replica as it is.", owner, guestName, r.node)
+	}
+	return false, refusal.
 		WithHint("Bring node %s back. If it is switched off, you can run `vmctl ha promote %s --confirm-peer-off` on node %s.", owner, guestName, r.node)
 }

@@ -81,6 +81,8 @@ type LocalState struct {
 	// reconstruct its disks as they were before the failover. It does so from the replica and a log
 	// of the blocks that differ.
 	Retained *DivergedBlockLog `msgpack:"retained,omitempty"`
+	// DamageAccepted is set while an operator's promotion of the damaged replica is under way.
+	DamageAccepted bool `msgpack:"damage_accepted,omitempty" json:",omitempty"`
 	// Alteration is the last OpenReplicaRequest.Alteration.
 	Alteration uint64 `msgpack:"alteration,omitempty"`
 	// PausedForRelocation is set while the running guest is paused to finish moving a disk to another file.

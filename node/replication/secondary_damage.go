@@ -152,14 +152,21 @@ func (s *Secondary) replaceDamagedMemory(ctx context.Context) {
 	}
 }
 
-// refuseDamagedPromotion fails if the replica was damaged after the last check before this node became the owner.
-func (s *Secondary) refuseDamagedPromotion(ctx context.Context) error {
-	if s.guest.State().LocalState().Epoch != 0 { // the promotion has begun, and the guest may have written
+// checkOrSalvage fails if the replica was damaged after the last check before this node became the owner, unless an
+// operator has accepted that.
+func (s *Secondary) checkOrSalvage(ctx context.Context) error {
+	local := s.guest.State().LocalState()
+	if local.Epoch != 0 { // the promotion has begun, and the guest may have written
 		return nil
 	}
+	if local.DamageAccepted {
+		return s.salvage(ctx)
+	}
+
 	damage := s.CheckReplicaIntact(ctx)
 	if damage == nil {
 		return nil
 	}
-	return fmt.Errorf("its replica is damaged: %w. Node %s still has its disks: switch this host off, and promote the guest there", damage, s.partner())
+	return fmt.Errorf("its replica is damaged: %w. Node %s still has its disks: switch this host off, and promote the guest there. "+
+		"If that node is lost for good, run `vmctl ha promote %s --confirm-peer-off --accept-loss`", damage, s.partner(), s.guest.Name())
 }

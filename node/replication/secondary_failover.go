@@ -56,9 +56,10 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 	if hasOwnDisks(s.guest.State().LocalState(), failover.Epoch) {
 		return s.takeBack(ctx, failover, mode)
 	}
-	if err := s.refuseDamagedPromotion(ctx); err != nil {
+	if err := s.checkOrSalvage(ctx); err != nil {
 		return nil, err
 	}
+	mayUseMemory := !s.guest.State().LocalState().DamageAccepted // the disks may no longer match it
 	s.DropMemory()
 	s.guest.Ledger().PromoteReplica()
 	defer func(was *records.DivergedBlockLog) {
@@ -66,14 +67,14 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 			s.Diverged.reportRetentionEnded(was, "this node owns the guest again")
 		}
 	}(s.guest.State().LocalState().Retained)
-	if mode != StayStopped {
+	if mode != StayStopped && mayUseMemory {
 		if m, err = s.PostCopyEndpoint().resumeIncoming(ctx, failover); m != nil {
 			how = "ahead of its memory, which follows from node " + s.guest.State().LocalState().PostCopy.From
 		} else if err != nil && ctx.Err() == nil {
 			s.PostCopyEndpoint().reportMemoryLost(err)
 		}
 	}
-	if m == nil && mode == ResumeFromCheckpoint {
+	if m == nil && mode == ResumeFromCheckpoint && mayUseMemory {
 		if m, how, failure = s.resumeFromReplica(ctx, failover, finalCheckpoint); errors.Is(failure, errMustBoot) {
 			s.host.Journal.Record(events.Info, "guest-taken", name, fmt.Sprintf("%s boots from its newest disks, because %v", name, failure))
 			failure = nil
@@ -308,6 +309,7 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 			p.From = &records.SwitchoverPoint{Epoch: p.Prepared}
 		}
 		p.Replica, p.Seed, p.Epoch, p.Prepared, p.Resuming, p.PostCopy = true, false, epoch, 0, "", nil
+		p.DamageAccepted = false
 		for _, change := range extra {
 			change(p)
 		}
@@ -322,7 +324,7 @@ func (s *Secondary) promoteDisks(ctx context.Context, epoch uint64, extra ...fun
 func keptByBoot(local records.LocalState, bootID string, content mirror.ReplicaConsistency) records.KeptWrites {
 	hasRebooted := len(local.Disks) > 0 && local.BootID != bootID
 	switch {
-	case content.HasPreResyncContent, !content.Consistent && (content.Unflushed || hasRebooted):
+	case local.DamageAccepted, content.HasPreResyncContent, !content.Consistent && (content.Unflushed || hasRebooted):
 		return records.KeptUnknown
 	case content.Crashed: // the power cut has cost only writes that the guest was not promised yet
 		return records.KeptToCheckpoint

@@ -72,7 +72,7 @@ func (s *Secondary) PrepareStoppedTakeover(ctx context.Context) (epoch uint64, _
 	}
 	edited, err := hasEditedImages(ctx, s.guest)
 	if edited {
-		return 0, errors.New("an image of the replica was modified outside of vmctl")
+		return 0, errReplicaEdited
 	}
 	return epoch, err
 }

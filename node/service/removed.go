@@ -1,6 +1,7 @@
 package service
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
@@ -30,16 +31,21 @@ func (b *Base) OtherNodeWithReplica(g *guest.Guest) string {
 func (b *Base) AdviseRecovery(g *guest.Guest) string {
 	name := g.Name()
 	now := g.State()
-	if now.PromotableCopy() && !now.IsUnseated() {
-		return b.advisePromotion(PromoteCommandLine(name))
+	if now.HasCopy() {
+		return b.advisePromotion(b.PromoteCommandFor(context.Background(), g))
 	}
 	if node := b.OtherNodeWithReplica(g); node != "" {
-		return b.advisePromotion(fmt.Sprintf("vmctl --node %s ha promote %s --confirm-peer-off", node, name))
+		return b.advisePromotion(b.PromoteCommandOn(node, g))
 	}
 
 	removal := fmt.Sprintf("`vmctl vm rm %s --force`", name)
 	if g.Spec().Locked {
 		removal = fmt.Sprintf("`vmctl vm set %s --locked=false` and %s", name, removal)
+	}
+	if now.LocalState().HasDisks() {
+		return fmt.Sprintf("This node has an incomplete or outdated copy of its disks, which cannot be promoted. Save that copy if you need it "+
+			"(by default it is in %s), because removing the guest with %s deletes it. If it has a backup, `vmctl backup restore %s` then restores it.",
+			g.Layout.DisksDir(), removal, name)
 	}
 	return fmt.Sprintf("It has no replica. Remove it with %s. If it has a backup, `vmctl backup restore %s` then restores it.", removal, name)
 }

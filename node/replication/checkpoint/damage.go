@@ -60,6 +60,14 @@ func (r *Replica) CheckImages() error {
 	return nil
 }
 
+// ForgetImageChanges makes CheckImages accept the present content of a closed replica's images.
+func (c ReplicaConfig) ForgetImageChanges() (err error) {
+	for _, d := range c.Disks {
+		err = errors.Join(err, undo.RemoveStamp(d.undoBase()))
+	}
+	return err
+}
+
 // DropDamagedMemory is replica.Replica.DropDamagedMemory.
 func (r *Replica) DropDamagedMemory(ctx context.Context) (path string) {
 	return r.replica.DropDamagedMemory(ctx)

@@ -36,8 +36,8 @@ func (r *Registrar) checkLockedReplicaStays(g *guest.Guest) error {
 		return nil
 	}
 	return api.Errorf(api.Conflict, "remove %s: it is locked, and its replica is on node %s", g.Name(), node).
-		WithHint("Recover it with `vmctl --node %s ha promote %s --confirm-peer-off`; you can then unlock it. "+
-			"If that replica is unusable, repeat the removal with --node %[1]s.", node, g.Name())
+		WithHint("Recover it with `%s`; you can then unlock it. "+
+			"If that replica is unusable, repeat the removal with --node %s.", r.PromoteCommandOn(node, g), node)
 }
 
 // reclaimToUnlock gives a locked guest of a removed node, which has no replica, the owner that a patch needs to unlock it.
@@ -60,7 +60,7 @@ func (r *Registrar) reclaimToUnlock(ctx context.Context, guestName string, patch
 // nodeWithReplica returns the member that might promote a guest whose owner was removed, or "". Only that node knows for sure.
 func (r *Registrar) nodeWithReplica(g *guest.Guest) string {
 	now := g.State()
-	if now.PromotableCopy() && r.topology.Current().CheckPromotable(g) == nil {
+	if now.HasCopy() && r.topology.Current().CheckPromotable(g) == nil {
 		return r.Node
 	}
 	return r.OtherNodeWithReplica(g)

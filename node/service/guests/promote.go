@@ -23,6 +23,15 @@ func (p *Power) Promote(ctx context.Context, guestName string, confirmPeerOff bo
 // PromoteWithHostsOff is like Promote. off names further nodes of a grown cluster that the operator has
 // confirmed to be powered off.
 func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confirmPeerOff bool, off []string) (api.VM, error) {
+	return p.promote(ctx, guestName, confirmPeerOff, off, false)
+}
+
+// PromoteAcceptingLoss is like PromoteWithHostsOff, but also promotes a damaged replica.
+func (p *Power) PromoteAcceptingLoss(ctx context.Context, guestName string, confirmPeerOff bool, off []string) (api.VM, error) {
+	return p.promote(ctx, guestName, confirmPeerOff, off, true)
+}
+
+func (p *Power) promote(ctx context.Context, guestName string, confirmPeerOff bool, off []string, acceptsLoss bool) (api.VM, error) {
 	g, err := p.Guests.Lookup(guestName)
 	if err != nil {
 		return api.VM{}, err
@@ -38,12 +47,13 @@ func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confi
 	partnerName := p.DescribePartner(g.ID)
 	confirmPeerOff = confirmPeerOff || slices.Contains(off, partner)
 	isPartnerOff := confirmPeerOff && !p.Peers.IsReachable(partner)
-	if err := p.refuseDamagedReplica(ctx, g); err != nil {
-		return api.VM{}, err
+	damage := replicaDamage(ctx, g)
+	if damage != nil && (!acceptsLoss || !isPartnerOff) {
+		return api.VM{}, p.damageRefusal(ctx, g, damage)
 	}
 	if now := g.State(); now.IsUnseated() {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: its replica is on node %s", g.Name(), p.StandbyOf(now)).WithHint("Run the command there.")
-	} else if isPartnerOff && !now.IsOwner() && !now.PromotableCopy() {
+	} else if isPartnerOff && !now.IsOwner() && !now.HasCopy() {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: node %s has no replica of its disks", g.Name(), p.Node).
 			WithHint("Bring node %s back, or restore a backup with `vmctl backup restore %s --as NEW-NAME`.", now.Owner(), g.Name())
 	} else if isPartnerOff {
@@ -51,9 +61,17 @@ func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confi
 			return api.VM{}, err
 		}
 	}
+	if damage != nil {
+		err = g.Secondary.AcceptDamage()
+		if err != nil {
+			return api.VM{}, api.Errorf(api.Failed, "promote %s: %v", g.Name(), err)
+		}
+	}
+
 	now := g.State()
+	isClaimed := damage != nil && now.IsOwner() && now.HasLease() // the damage has held up a failover
 	awaitsFence := now.PendingFailover() != nil && now.HasLease() && g.Spec().HasSharedDisks()
-	if !awaitsFence || !confirmPeerOff || p.Peers.IsReachable(partner) {
+	if !isClaimed && (!awaitsFence || !confirmPeerOff || p.Peers.IsReachable(partner)) {
 		request := ha.Promote{Guest: ha.GuestID(g.ID), ConfirmPeerOff: confirmPeerOff, AcceptOutdated: confirmPeerOff}
 		err = p.topology.Current().Promote(ctx, g, request, off)
 	}
@@ -63,8 +81,11 @@ func (p *Power) PromoteWithHostsOff(ctx context.Context, guestName string, confi
 	g.Secondary.Shared.ConfirmFormerOwnerOff(g.State().Epoch())
 	guestName = g.Name()
 	p.planner.Submit(scheduler.UserRequestedStart{ID: ha.GuestID(g.ID)}) // promotion implies that the guest should run
-	p.Journal.Record(events.Warning, "promoted-by-hand", guestName,
-		fmt.Sprintf("a user promoted %s manually and confirmed that %s is off", guestName, partnerName))
+	text := fmt.Sprintf("a user promoted %s manually and confirmed that %s is off", guestName, partnerName)
+	if damage != nil {
+		text += ", and accepted that the replica is damaged: " + events.JoinLines(damage.Error())
+	}
+	p.Journal.Record(events.Warning, "promoted-by-hand", guestName, text)
 	ctx, cancel := context.WithTimeout(ctx, guest.StartTimeout)
 	defer cancel()
 	err = g.Await(ctx, func(s *state.State) bool {

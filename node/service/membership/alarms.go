@@ -166,6 +166,10 @@ func (l *LeaseAlarms) raiseCoreAlarm(a ha.Alarm) {
 	g := l.Guests.Get(string(a.Guest))
 	if a.Kind == ha.AlarmNotTakenOver && a.On && g != nil && l.Peers.IsTrusted() && service.BlocksFailoverPersistently(g.State().LeaseVerdict().Verdict) {
 		advice = append(advice, fmt.Sprintf("If host %s is off, and only then, run on %s: %s", g.OwnerName(), l.Node, service.PromoteCommandLine(name)))
+		if g.State().ReplicaRecoveryPoint().Damage != "" {
+			advice = []string{fmt.Sprintf("The replica is damaged. If host %s is off and lost for good, and only then, run on %s: %s",
+				g.OwnerName(), l.Node, service.PromoteCommandLine(name)+service.AcceptLossFlag)}
+		}
 		if l.Peers.Members.IsGrown() { // the command depends on the other nodes and on etcd
 			advice = []string{"`vmctl status` names the command that starts it"}
 		}

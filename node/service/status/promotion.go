@@ -9,6 +9,7 @@ import (
 
 	"vmctl/ha"
 	"vmctl/node/api"
+	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/peerapi"
 	"vmctl/node/records"
@@ -27,6 +28,13 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 	isNeeded := needsManualPromotion
 	if !now.ShouldRun() {
 		isNeeded = s.cannotTakeOverStopped
+	}
+	var damage error
+	if !now.IsOwner() && !s.Peers.IsReachable(now.OwnerName()) {
+		damage = g.Secondary.DamageToAccept(ctx)
+	}
+	if damage != nil { // no wait leads to a failover
+		isNeeded = func(core ha.LeaseCoreStatus, _ ha.GuestID) bool { return hasNodeAlarm(core, ha.AlarmPeerLost) }
 	}
 	// An unprotected guest has a copy here only from its migration until the destination has confirmed that.
 	hasCopy := now.Record().Spec.Protection.Level != specs.ProtectNone || !now.ShouldRun() && now.LocalState().SwitchedOver != nil
@@ -57,8 +65,15 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 		advice.Cost = ownerPromotionCost(g.Name(), partner, now.IsRunning(), now.IsReplicaOutdatedConfirmed())
 		return advice
 	}
-	if !now.PromotableCopy() || s.topology.Current().CheckPromotable(g) != nil {
+	if !now.HasCopy() || s.topology.Current().CheckPromotable(g) != nil {
 		return nil // there is no replica that the command would accept
+	}
+	if damage != nil {
+		advice.Command += service.AcceptLossFlag
+		advice.Cost = fmt.Sprintf("%s gets the images of a damaged replica as they are, and may have lost any data: %s. "+
+			"Do it only if %s is lost for good. If it returns nevertheless, its disks are kept as diverged disks",
+			g.Name(), events.JoinLines(damage.Error()), partner)
+		return advice
 	}
 	if !now.ShouldRun() && !core.Guests[i].Run && now.ReplicaRecoveryPoint().To != api.FallbackNothing {
 		advice.Cost = fmt.Sprintf("%s stays stopped, and moves to %s with the disks that are there", g.Name(), s.Node)

@@ -156,7 +156,7 @@ func diskFailureNote(g *guest.Guest) string {
 		return "a disk has failed on this node: " + failure + "; see the alarm disk-failed"
 	}
 	if now := g.State(); now.ReplicaRecoveryPoint().Damage != "" && !now.IsOwner() {
-		return "the replica here is damaged, and needs node " + g.OwnerName() + " to rebuild it: " + now.ReplicaRecoveryPoint().Damage
+		return "the replica here is damaged, and only node " + g.OwnerName() + " can rebuild it: " + now.ReplicaRecoveryPoint().Damage
 	}
 	if lost := g.State().DiskHealth().SharedLost; lost != "" {
 		return "this node has lost the shared storage: " + lost + "; see the alarm shared-storage-lost"

@@ -14,6 +14,8 @@ import (
 	"vmctl/vm/vmtest"
 )
 
+const promoteDamaged = "vmctl ha promote db --confirm-peer-off --accept-loss"
+
 var guestData = bytes.Repeat([]byte("the guest's data"), 1<<16)
 
 var damages = map[string]func(path string) error{
@@ -103,7 +105,7 @@ func TestDamagedReplicaDoesNotOutrankTheOwner(t *testing.T) {
 						t.Errorf("the start returns %v", err)
 					}
 					time.Sleep(time.Second)
-					if v := s.B.Show("db"); v.Owner != "a" || v.Promote != nil {
+					if v := s.B.Show("db"); v.Owner != "a" || v.Promote == nil || v.Promote.Command != promoteDamaged {
 						t.Fatalf("the owner is %s, and the advice is %+v", v.Owner, v.Promote)
 					}
 
