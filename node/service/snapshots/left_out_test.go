@@ -28,6 +28,7 @@ func TestEveryFieldOfAGuestIsAccountedFor(t *testing.T) {
 	setByTheCommand := []string{"Run", "Paused"}
 	ofTheCluster := []string{
 		"RenewedGenerationID", // a recreated guest must get another
+		"BootMTUs",            // its start sets them
 		"Epoch", "Version", "Removed", "Created", "Migration", "NeedsNoReplica", "Snapshots", "RolledBackAt", "Placement", "Takeovers", "Inherited", "AlteredSeats",
 	}
 
