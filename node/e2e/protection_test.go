@@ -3,10 +3,12 @@ package e2e
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -108,7 +110,7 @@ func TestVerify(t *testing.T) {
 	if len(disks) == 0 {
 		t.Fatal("the replica has no disks")
 	}
-	corrupted, at := corruptByte(t, disks[0])
+	corrupted, at := corruptByte(t, b.B, disks[0])
 	began := time.Now()
 	// The peer forwards the request to the owner.
 	out, err = b.B.RunVmctl(t.Context(), "--output", "json", "vm", "verify", lab.GuestName)
@@ -145,9 +147,11 @@ func TestVerify(t *testing.T) {
 	b.expectResumed(b.B, cut)
 }
 
-// corruptByte changes a byte near the end of a disk, where the guest does not write.
-func corruptByte(t *testing.T, path string) (corrupted byte, at int64) {
+// corruptByte changes a byte near the end of a replica's disk, where the guest does not write. Like a failing drive, it raises no
+// event and leaves the modification time, either of which would have the agent rebuild the replica at once.
+func corruptByte(t *testing.T, partner *lab.Host, path string) (corrupted byte, at int64) {
 	t.Helper()
+	defer suspendAgent(t, partner)()
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -157,12 +161,44 @@ func corruptByte(t *testing.T, path string) (corrupted byte, at int64) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	image, err := syscall.Mmap(int(file.Fd()), 0, int(info.Size()), syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_SHARED)
+	if err != nil {
+		t.Fatal(err)
+	}
 	at = info.Size() - 5000
-	corrupted = readByte(t, path, at) ^ 0x55
-	if _, err := file.WriteAt([]byte{corrupted}, at); err != nil {
+	image[at] ^= 0x55
+	corrupted = image[at]
+
+	err = errors.Join(syscall.Munmap(image), os.Chtimes(path, time.Now(), info.ModTime()))
+	if err != nil {
 		t.Fatal(err)
 	}
 	return corrupted, at
+}
+
+// suspendAgent returns once no thread of a host's agent runs.
+func suspendAgent(t *testing.T, h *lab.Host) (resume func()) {
+	t.Helper()
+	err := h.SignalAgent(syscall.SIGSTOP)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	err = lab.Eventually(t.Context(), time.Second, func() error {
+		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", h.AgentProcess().Pid))
+		for _, thread := range threads {
+			status, _ := os.ReadFile(thread)
+			if !strings.Contains(string(status), "State:\tT") {
+				return errors.New("the agent still runs")
+			}
+		}
+		return err
+	})
+	if err != nil {
+		t.Error(err)
+	}
+	return func() { _ = h.SignalAgent(syscall.SIGCONT) } // the test fails without its agent
 }
 
 func readByte(t *testing.T, path string, at int64) byte {

@@ -47,13 +47,14 @@ func (s *site) restartAgent(h *lab.Host, whileDown func()) {
 }
 
 // rhelQEMUScript wraps QEMU to imitate RHEL's build, which has its own machine types and no
-// pvpanic-pci device.
+// pvpanic-pci device. Its NICs have options for USO, which the wrapped QEMU may lack.
 const rhelQEMUScript = `for arg; do
   case "$last $arg" in
   "-machine help") echo "pc-q35-rhel9.4.0     RHEL-9.4.0 PC (Q35 + ICH9, 2009)"; exit;;
   "-device help") QEMU -device help | grep -v pvpanic-pci; exit;;
   *\ pvpanic-pci*) echo "'pvpanic-pci' is not a valid device model name" >&2; exit 1;;
   "-machine pc-q35-rhel9.4.0"*) set -- "$@" "${arg/rhel9.4.0/7.2}";;
+  "-device virtio-net-pci"*) set -- "$@" "${arg/,host_uso=off,guest_uso4=off,guest_uso6=off/}";;
   "-machine pc-"*) echo "unsupported machine type: ${arg%%,*}" >&2; exit 1;;
   *) set -- "$@" "$arg";;
   esac

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"vmctl/node/api"
@@ -26,6 +27,7 @@ func runDeaf(s *agenttest.Site, level string) (id string) {
 
 // obeyLate lets the guest of runDeaf finish its shutdown.
 func obeyLate(s *agenttest.Site, id string) {
+	synctest.Wait() // the interrupted stop has read the hook
 	s.A.QEMU.OnPowerButton = nil
 	_, err := s.A.Guests.Get(id).State().Machine().Shutdown(s.T.Context(), time.Minute)
 	s.Must(err)
