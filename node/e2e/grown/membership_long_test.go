@@ -67,7 +67,7 @@ func TestLastSurvivor(t *testing.T) {
 	c.lose(c.Node("c"), c.A)
 	c.expectOutput(c.B, "status", "ha promote")
 	c.expectRefusal(c.B, "cluster leave", "only copy of till")
-	c.expectRefusal(c.B, "ha promote till --confirm-peer-off --confirm-off c", "cluster rebuild")
+	c.expectRefusal(c.B, "ha promote till --confirm-peer-off --confirm-off c", "--remove-off-hosts")
 	for _, command := range []string{
 		"cluster rebuild --confirm-off a --confirm-off c",
 		"cluster remove a --confirm-off",
