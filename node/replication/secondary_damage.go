@@ -122,7 +122,7 @@ func (s *Secondary) rebuildDamaged(ctx context.Context, request records.OpenRepl
 		return nil, err
 	}
 
-	if errors.Is(s.knownDamage(), checkpoint.ErrImageModified) { // the logs go on, because most of their blocks are still right
+	if errors.Is(s.knownDamage(), checkpoint.ErrImageModified) { // the logs continue, because most of their blocks are still right
 		s.Diverged.reportRetentionEnded(s.guest.State().LocalState().Retained, "an image of the replica was modified outside of vmctl")
 	}
 	return s.rebuild(ctx, request)

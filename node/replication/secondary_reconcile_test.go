@@ -114,7 +114,8 @@ func TestReplicaNoticesThatItsImageIsGone(t *testing.T) {
 	if _, err := s.prepare(t.Context(), "b", handover); err == nil {
 		t.Error("a stopped guest could be transferred to a replica without its disk")
 	}
-	if s.closeIfDamaged(t.Context()); s.guest.State().Replica() != nil {
+	s.closeIfDamaged(t.Context())
+	if s.guest.State().Replica() != nil {
 		t.Error("a replica without its disk stays open")
 	}
 	second, err := s.prepare(t.Context(), "b", request)

@@ -133,7 +133,8 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if s.closeIfDamaged(t.Context()); s.guest.State().Replica() != first {
+			s.closeIfDamaged(t.Context())
+			if s.guest.State().Replica() != first {
 				t.Fatal("an intact replica was closed")
 			}
 			if err = os.Remove(path); err == nil && other != nil {
@@ -142,7 +143,8 @@ func TestReplicaNoticesThatTheUserFileIsGone(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if s.closeIfDamaged(t.Context()); s.candidate(t.Context()).Ready || s.guest.State().Replica() != nil {
+			s.closeIfDamaged(t.Context())
+			if s.candidate(t.Context()).Ready || s.guest.State().Replica() != nil {
 				t.Error("a replica without its disk stays open")
 			}
 			if _, err := s.open(t.Context()); err == nil {
