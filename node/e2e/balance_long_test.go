@@ -11,7 +11,6 @@ import (
 	"net"
 	"net/http"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -224,19 +223,12 @@ func TestSpread(t *testing.T) {
 	}))
 }
 
-// TestBalanceWithOldPeer checks that no guest is rebalanced while the peer runs vmctl's first
-// release. After its upgrade, the peer must know the balancing settings and which guests are pinned
-// to a node.
-func TestBalanceWithOldPeer(t *testing.T) {
-	root, _ := filepath.Abs("../..")
-	old, err := lab.FirstRelease.BuildVmctl(t.Context(), root)
-	if err != nil {
-		t.Fatal(err)
-	}
+// TestBalanceWithTheLatestRelease checks that a peer knows the balancing settings and the pinned guests after its upgrade.
+func TestBalanceWithTheLatestRelease(t *testing.T) {
+	old := buildLatestRelease(t)
 	oldPeer := func(l *lab.Lab) error { l.B.SetAgentBinary(old); return nil }
 	b := disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--pinned"}, prepare: oldPeer})
 	b.cli(b.A, "balance --auto on")
-	b.waitForAdvice(b.A, "", "runs an older vmctl")
 	b.cli(b.A, "balance service set web "+serviceAddr+"/24 --bridge br0 --port 80 --to "+lab.GuestAddr)
 	b.waitForEvenSpread(lab.GuestAddr)
 	b.waitSynced(b.A)

@@ -81,10 +81,7 @@ func checkSideTaps(h *lab.Host, want int) error {
 // TestFTForVhostGuestOfTheRelease gives ft to a running guest with vhost-net and two queues that the
 // release has started. Its clients must never see it go back, and keep their connections.
 func TestFTForVhostGuestOfTheRelease(t *testing.T) {
-	old, err := lab.ThirdRelease.BuildVmctl(t.Context(), "../..")
-	if err != nil {
-		t.Fatal(err)
-	}
+	old := buildLatestRelease(t)
 	b := disposableTestbed(t, &labKind{
 		flags:     []string{"--protection", "resume", "--cpus", "2", "--queues", "2", "--vhost"},
 		prepare:   func(l *lab.Lab) error { l.A.SetAgentBinary(old); l.B.SetAgentBinary(old); return nil },
@@ -94,19 +91,6 @@ func TestFTForVhostGuestOfTheRelease(t *testing.T) {
 	pid := b.waitSynced(b.A).PID
 	b.upgrade(b.A)
 	b.waitSynced(b.A)
-	_, refusal := b.A.RunVmctl(t.Context(), strings.Fields(setFT)...)
-	if refusal == nil || !strings.Contains(refusal.Error(), "'s version of vmctl cannot buffer") {
-		t.Fatalf("ft beside a peer of the release: %v", refusal)
-	}
-	b.cli(b.A, "vm create idle --memory 32M --disk 1M --nic bridge=br0 --vhost --protection resume")
-	b.cli(b.A, "snapshot create idle earlier")
-	for _, command := range []string{"vm set idle --protection ft", "snapshot restore idle earlier --no-memory --discard-current"} {
-		b.cli(b.A, command)
-		if shown := b.cli(b.A, "--output json vm show idle"); strings.Contains(shown, `"vhost"`) {
-			t.Errorf("after `%s`, a stopped guest with ft has vhost-net beside a peer of the release: %s", command, shown)
-		}
-	}
-	b.cli(b.A, "vm rm idle --force")
 	clients := b.startTraffic()
 	defer clients.stop()
 	expectServed := func(after string) {

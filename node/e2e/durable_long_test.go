@@ -4,7 +4,6 @@ package e2e
 
 import (
 	"fmt"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -120,22 +119,12 @@ func TestWhatDurableHolds(t *testing.T) {
 	}
 }
 
-func TestDurableIsRefusedBesideTheFourthRelease(t *testing.T) {
-	b := releasedTestbed(t, lab.FourthRelease)
+func TestDurableWithTheLatestRelease(t *testing.T) {
+	b := releasedTestbed(t)
 	b.upgrade(b.A)
 	b.waitSynced(b.A)
 
-	set := strings.Fields("vm set " + lab.GuestName + " --durable")
-	_, err := b.A.RunVmctl(t.Context(), set...)
-	if err == nil || !strings.Contains(err.Error(), "durable") {
-		t.Fatalf("durable beside a partner that would ignore it: %v", err)
-	}
-
-	b.upgrade(b.B)
-	b.must(lab.Eventually(t.Context(), time.Minute, func() error {
-		_, err := b.A.RunVmctl(t.Context(), set...)
-		return err
-	}))
+	b.cli(b.A, "vm set "+lab.GuestName+" --durable")
 	b.waitDurable(b.A)
 	b.expectDurableFailover(b.B, b.powerCut(b.A))
 }

@@ -19,7 +19,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/packaging/lab"
-	"vmctl/store/needtest"
 )
 
 var (
@@ -407,56 +406,9 @@ func TestFastFailoverAroundMigration(t *testing.T) {
 	b.waitForFastFailover()
 }
 
-func TestFastFailoverBesideReleasedNode(t *testing.T) {
-	testFastFailoverBesideRelease(t, func(l *lab.Lab) *lab.Host { return l.B })
-}
-
-func TestFastFailoverBesideReleasedWitness(t *testing.T) {
-	testFastFailoverBesideRelease(t, func(l *lab.Lab) *lab.Host { return l.Witness })
-}
-
-// testFastFailoverBesideRelease has one voter on release 0.3.0. The guest fails over after its lease, and gains
-// fast failover with the upgrade.
-func testFastFailoverBesideRelease(t *testing.T, oldHost func(*lab.Lab) *lab.Host) {
-	old, err := lab.ThirdRelease.BuildVmctl(t.Context(), "../..")
-	if err != nil {
-		t.Fatal(err)
-	}
-	const lease = 6 * time.Second
-	b := disposableTestbed(t, &labKind{
-		flags:     fastFlags,
-		prepare:   func(l *lab.Lab) error { oldHost(l).SetAgentBinary(old); return nil },
-		configure: func(b *testbed) { b.setLeaseTime(b.A, lease.String(), 1.5*lease.Seconds()) },
-	})
-	b.waitForBuffering()
-	b.waitForFastFailoverReason("runs a release without fast failover")
-	cut := b.powerCut(b.A)
-	if took := b.expectResumed(b.B, cut).FirstSeen.Sub(cut); took < lease/2 {
-		t.Errorf("the failover took only %v", took)
-	}
-	b.must(b.A.PowerOn(t.Context()))
-	b.waitSynced(b.B)
-	b.cli(b.B, "vm set "+lab.GuestName+" --priority 5")
-	b.cli(b.B, "migrate "+lab.GuestName)
-	b.waitForFastFailoverReason("runs a release without fast failover")
-	b.must(oldHost(b.Lab).KillAgent())
-	oldHost(b.Lab).SetAgentBinary(binary)
-	b.must(oldHost(b.Lab).StartAgent(t.Context()))
-	useFastLease(b)
-	b.waitForFastFailover()
-	b.expectFastFailover(b.powerCut(b.A))
-}
-
 // TestFastFailoverWithTheLatestRelease fails over to the latest release and back, with a witness of that release.
 func TestFastFailoverWithTheLatestRelease(t *testing.T) {
-	needtest.Root(t)
-	needtest.QEMU(t)
-	needtest.Commit(t, string(lab.LatestRelease))
-
-	released, err := lab.LatestRelease.BuildVmctl(t.Context(), "../..")
-	if err != nil {
-		t.Fatal(err)
-	}
+	released := buildLatestRelease(t)
 	b := disposableTestbed(t, &labKind{
 		flags: fastFlags,
 		prepare: func(l *lab.Lab) error {

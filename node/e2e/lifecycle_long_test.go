@@ -277,14 +277,7 @@ func (b *testbed) runPrerm(h *lab.Host) string {
 	} {
 		b.must(os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o755))
 	}
-	const prerm = "packaging/package/scripts/deb-prerm"
-	script := filepath.Join("../..", prerm)
-	if *release == string(lab.FirstRelease) {
-		text, err := lab.FirstRelease.ReadSourceFile(b.t.Context(), "../..", prerm)
-		b.must(err)
-		script = filepath.Join(bin, "prerm")
-		b.must(os.WriteFile(script, text, 0o600))
-	}
+	const script = "../../packaging/package/scripts/deb-prerm"
 	// A PID namespace hides the processes of the other hosts from the script.
 	cmd := exec.CommandContext(b.t.Context(), "unshare", "--fork", "--pid", "--mount-proc", "sh", script, "remove")
 	cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))

@@ -20,9 +20,8 @@ var (
 	files  lab.GuestBootFiles
 )
 
-// release selects a released vmctl to test, to show that a regression test fails on the release
-// that had the bug.
-var release = flag.String("release", "", "run the vmctl of this commit in place of the current one")
+// release shows that a regression test fails on the release that had the bug.
+var release = flag.Bool("release", false, "run the latest release in place of the current version")
 
 func TestMain(m *testing.M) {
 	flag.Parse()
@@ -52,8 +51,8 @@ func buildAndRun(m *testing.M) (int, error) {
 	if binary, files, err = lab.BuildVmctlAndGuest(ctx, root, dir); err != nil {
 		return 1, err
 	}
-	if *release != "" {
-		if binary, err = lab.ReleaseCommit(*release).BuildVmctl(ctx, root); err != nil {
+	if *release {
+		if binary, err = lab.LatestRelease.BuildVmctl(ctx, root); err != nil {
 			return 1, err
 		}
 	}

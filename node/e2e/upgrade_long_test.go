@@ -16,32 +16,10 @@ import (
 	"vmctl/packaging/lab"
 )
 
-func TestUpgradeFromTheFirstRelease(t *testing.T) {
-	upgradeHostByHost(releasedTestbed(t, lab.FirstRelease))
-}
-
-func TestUpgradeFromTheSecondRelease(t *testing.T) {
-	upgradeHostByHost(releasedTestbed(t, lab.SecondRelease))
-}
-
-func TestUpgradeFromTheThirdRelease(t *testing.T) {
-	upgradeHostByHost(releasedTestbed(t, lab.ThirdRelease))
-}
-
-func TestUpgradeFromTheFourthRelease(t *testing.T) {
-	upgradeHostByHost(releasedTestbed(t, lab.FourthRelease))
-}
-
-func TestRepositoriesOfTheFourthRelease(t *testing.T) { restoreFromRelease(t, lab.FourthRelease) }
-
-func TestRepositoriesOfTheThirdRelease(t *testing.T) { restoreFromRelease(t, lab.ThirdRelease) }
-
-func TestRepositoriesOfTheSecondRelease(t *testing.T) { restoreFromRelease(t, lab.SecondRelease) }
-
 // TestLoadHistoryOfTheRelease waits for the release's first load sample, which takes up to two
 // minutes, and checks that the sample is unchanged after the upgrade.
 func TestLoadHistoryOfTheRelease(t *testing.T) {
-	b := releasedTestbed(t, lab.SecondRelease)
+	b := releasedTestbed(t)
 	history := func() ([]api.LoadPoint, error) {
 		all, err := api.LoadClient{Client: b.A.API()}.History(t.Context(), b.began.Add(-time.Minute), api.MostLoadPoints)
 		if err == nil && len(all.Points) == 0 {
@@ -60,7 +38,7 @@ func TestLoadHistoryOfTheRelease(t *testing.T) {
 }
 
 // TestRollingUpgrade upgrades one host to the QEMU named by VMCTL_NEWER_QEMU (`make newer-qemu`).
-// If VMCTL_RELEASED names an earlier vmctl, the test also upgrades the hosts one by one from that
+// If VMCTL_RELEASED names the program of the latest release, the test also upgrades a host from that
 // version. The guest must be protected and fail over in both directions.
 func TestRollingUpgrade(t *testing.T) {
 	newer, released, currentBinary := os.Getenv("VMCTL_NEWER_QEMU"), os.Getenv("VMCTL_RELEASED"), ""

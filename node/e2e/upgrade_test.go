@@ -16,15 +16,23 @@ func (b *testbed) upgrade(h *lab.Host) {
 	b.must(h.StartAgent(b.t.Context()))
 }
 
-// releasedTestbed returns a lab whose hosts and witness run a release, with a protected guest.
-func releasedTestbed(t *testing.T, release lab.ReleaseCommit) *testbed {
+// buildLatestRelease returns the path of the latest release's program.
+func buildLatestRelease(t *testing.T) string {
 	t.Helper()
 	needtest.Lab(t)
-	needtest.Commit(t, string(release))
-	old, err := release.BuildVmctl(t.Context(), "../..")
+	needtest.Commit(t, string(lab.LatestRelease))
+
+	program, err := lab.LatestRelease.BuildVmctl(t.Context(), "../..")
 	if err != nil {
 		t.Fatal(err)
 	}
+	return program
+}
+
+// releasedTestbed returns a lab whose hosts and witness run the latest release, with a protected guest.
+func releasedTestbed(t *testing.T) *testbed {
+	t.Helper()
+	old := buildLatestRelease(t)
 	return disposableTestbed(t, &labKind{flags: []string{"--protection", "resume", "--disk", "size=16M,format=qcow2"}, prepare: func(l *lab.Lab) error {
 		for _, h := range []*lab.Host{l.A, l.B, l.Witness} {
 			h.SetAgentBinary(old)
@@ -33,17 +41,10 @@ func releasedTestbed(t *testing.T, release lab.ReleaseCommit) *testbed {
 	}})
 }
 
-// TestUpgradeFromTheRelease upgrades a pair that runs the latest release, one host at a time.
-func TestUpgradeFromTheRelease(t *testing.T) {
-	upgradeHostByHost(releasedTestbed(t, lab.LatestRelease))
-}
-
-func TestRepositoriesOfTheRelease(t *testing.T) { restoreFromRelease(t, lab.LatestRelease) }
-
-// restoreFromRelease restores a snapshot, a backup and an export file that a release wrote. Each must
+// TestRepositoriesOfTheRelease restores a snapshot, a backup and an export file that the latest release wrote. Each must
 // resume the guest with its memory and matching disks.
-func restoreFromRelease(t *testing.T, release lab.ReleaseCommit) {
-	b := releasedTestbed(t, release)
+func TestRepositoriesOfTheRelease(t *testing.T) {
+	b := releasedTestbed(t)
 	dir := t.TempDir()
 	b.cli(b.A, "backup place add nas dir:"+t.TempDir()+" --key-file "+dir+"/key")
 	snapshot, counter := b.takeSnapshot(b.A, "before")
@@ -71,11 +72,11 @@ func restoreFromRelease(t *testing.T, release lab.ReleaseCommit) {
 	expectResumes("import " + dir + "/guest.vmctl")
 }
 
-// upgradeHostByHost upgrades a cluster from a released vmctl to the current version, one host at a
+// TestUpgradeFromTheRelease upgrades a pair from the latest release to the current version, one host at a
 // time. The data that the release stored must open intact, both versions must protect each other's
 // guests, and the guest that the release created must fail over in both directions.
-func upgradeHostByHost(b *testbed) {
-	t := b.t
+func TestUpgradeFromTheRelease(t *testing.T) {
+	b := releasedTestbed(t)
 	ctx := t.Context()
 	pid := b.waitSynced(b.A).PID
 	b.upgrade(b.B)
@@ -97,12 +98,18 @@ func upgradeHostByHost(b *testbed) {
 	if now := b.waitSynced(b.A).PID; now != before || now == pid {
 		t.Errorf("the guest's PID changed from %d to %d during the upgrade", before, now)
 	}
+
+	b.waitForStandby(b.A, b.B)
+	b.expectResumed(b.B, b.powerCut(b.A)) // only the witness still runs the release
+	b.must(b.A.PowerOn(ctx))
+	b.waitSynced(b.B)
+
 	b.must(b.Witness.KillAgent())
 	b.Witness.SetAgentBinary(binary)
 	b.must(b.Witness.StartAgent(ctx))
-	b.waitSynced(b.A)
-	b.waitForStandby(b.A, b.B)
+	b.waitSynced(b.B)
+	b.waitForStandby(b.B, b.A)
 
-	cut = b.powerCut(b.A)
-	b.expectResumed(b.B, cut)
+	cut = b.powerCut(b.B)
+	b.expectResumed(b.A, cut)
 }

@@ -11,59 +11,28 @@ import (
 	"path/filepath"
 )
 
-// ReleaseCommit is the commit of a released version. Later versions must open its stored data and
-// interoperate with it as a peer.
+// ReleaseCommit is the commit of a released version.
 type ReleaseCommit string
 
-// The released versions, oldest first.
-const (
-	FirstRelease  ReleaseCommit = "a99b0c0"
-	SecondRelease ReleaseCommit = "74ae0454"
-	ThirdRelease  ReleaseCommit = "00eeec51"
-	FourthRelease ReleaseCommit = "28c364a8"
-	FifthRelease  ReleaseCommit = "5e4c273a"
-)
+// LatestRelease is the release from which users upgrade, and the only one that the current version accepts as a peer. The
+// data of all releases is in store/releasetest.
+const LatestRelease ReleaseCommit = "5e4c273a"
 
-// LatestRelease is the release from which users upgrade to the current version. A test that needs a fault of a
-// release, or its lack of a feature, names that release instead.
-const LatestRelease = FifthRelease
-
-// Version returns the version number of the release, or "" if the commit is not a release.
-func (r ReleaseCommit) Version() string {
-	return map[ReleaseCommit]string{
-		FirstRelease:  "0.1.0",
-		SecondRelease: "0.2.0",
-		ThirdRelease:  "0.3.0",
-		FourthRelease: "0.4.0",
-		FifthRelease:  "0.5.0",
-	}[r]
-}
+// latestVersion is the number of LatestRelease.
+const latestVersion = "0.5.0"
 
 // BuildVmctl builds the release's vmctl from the Git history in repoRoot, and caches it there.
 func (r ReleaseCommit) BuildVmctl(ctx context.Context, repoRoot string) (path string, err error) {
-	// The files VERSION of 0.4.0 and 0.5.0 name the release before, for which an upgrade plan would take them. The earlier
-	// releases lack this variable, so the linker ignores it.
-	ldflags := "-s -w -X vmctl/node/version.override=" + r.Version()
+	// The release's file VERSION names the release before, for which an upgrade plan would take it.
+	ldflags := "-s -w -X vmctl/node/version.override=" + latestVersion
 	return r.build(ctx, repoRoot, "vmctl", `CGO_ENABLED=0 go build -trimpath -ldflags '`+ldflags+`' -o "$4" .`)
 }
 
 // BuildDeb builds the release's Debian package.
 func (r ReleaseCommit) BuildDeb(ctx context.Context, repoRoot string) (path string, err error) {
-	flags := "-out out -version " + r.Version()
-	if r != FirstRelease && r != SecondRelease {
-		flags += " -witness ''" // which would be compiled for several architectures
-	}
+	flags := "-out out -version " + latestVersion + " -witness ''" // the witness would be compiled for several architectures
 	return r.build(ctx, repoRoot, "vmctl.deb", `ln -s "$1/.cache" .cache && go run ./packaging/package/build `+flags+` &&
-		cp out/vmctl_`+r.Version()+`_amd64.deb "$4"`)
-}
-
-// ReadSourceFile returns a file of the release's sources.
-func (r ReleaseCommit) ReadSourceFile(ctx context.Context, repoRoot, path string) ([]byte, error) {
-	out, err := exec.CommandContext(ctx, "git", "-C", repoRoot, "show", string(r)+":"+path).Output()
-	if err != nil {
-		return nil, fmt.Errorf("read %s of release %s: %w; %s", path, r, err, needsHistory)
-	}
-	return out, nil
+		cp out/vmctl_`+latestVersion+`_amd64.deb "$4"`)
 }
 
 const needsHistory = "the tests need a clone with its history (git fetch --unshallow)"

@@ -13,9 +13,9 @@ import (
 )
 
 // releasedCommit is the commit of the released version that users upgrade from.
-const releasedCommit = "a99b0c0"
+const releasedCommit = "5e4c273a"
 
-// buildReleased builds the packages of releasedCommit from the git history, once.
+// buildReleased builds the packages of releasedCommit from the git history, once. Their number sorts before testVersion.
 var buildReleased = sync.OnceValues(func() (BuildResult, error) {
 	root, err := FindModuleRoot()
 	if err != nil {
@@ -23,7 +23,7 @@ var buildReleased = sync.OnceValues(func() (BuildResult, error) {
 	}
 	dir := filepath.Join(scratch, "released")
 	script := `mkdir "$3" && git -C "$1" archive "$2" | tar -x -C "$3" && ln -s "$1/.cache" "$3/.cache" &&
-		cd "$3" && go run ./packaging/package/build -version 0.1.0 -out out`
+		cd "$3" && go run ./packaging/package/build -version 0.1.0 -witness '' -out out`
 	out, err := exec.Command("bash", "-o", "pipefail", "-ec", script, "-", root, releasedCommit, dir).CombinedOutput()
 	if err != nil {
 		return BuildResult{}, fmt.Errorf("build the released packages: %w: %s", err, out)

@@ -68,25 +68,18 @@ func (u *user) restartAgent(h *lab.Host, binary string) {
 	must(u.t, h.StartAgent(u.t.Context()))
 }
 
-// TestLogins upgrades a pair from 0.3.0, and logs in with a second factor and by single sign-on.
+// TestLogins logs in to a pair with a second factor and by single sign-on.
 func TestLogins(t *testing.T) {
 	must(t, os.MkdirAll(*screenshotDir, 0o755))
 	binary, err := lab.BuildVmctl(t.Context(), "../../..", t.TempDir())
 	must(t, err)
-	released, err := lab.ThirdRelease.BuildVmctl(t.Context(), "../../..")
-	must(t, err)
 	l, err := lab.New(context.Background(), binary, t.Logf)
 	must(t, err)
 	t.Cleanup(func() { must(t, l.Close()) })
-	l.B.SetAgentBinary(released)
 	must(t, l.FormCluster(t.Context()))
 	u := &user{chromium: startChromium(t, l), Lab: l, t: t}
 	u.setViewport(1440, 850, "light")
 
-	if _, output := u.enrolAnna(binary); !strings.Contains(output, "Upgrade all hosts first") {
-		t.Fatalf("beside an older node: %s", output)
-	}
-	u.restartAgent(u.B, binary)
 	u.vmctl(u.A, "console", "token", "robot") // which waits for a sync
 	seed, output := u.enrolAnna(binary)
 	words := strings.Fields(output)

@@ -39,18 +39,15 @@ func TestUpgradeOfAPairInstallsEachRelease(t *testing.T) {
 	t.Log(a.run("apt-mark showhold | grep -q vmctl; dpkg-query -W tool | grep -qw 1; vmctl upgrade status"))
 }
 
-func TestUpgradePlanOfTheRelease(t *testing.T) { finishPlanOf(t, lab.LatestRelease, "0.6.0") }
-
-func TestUpgradePlanOfTheFourthRelease(t *testing.T) { finishPlanOf(t, lab.FourthRelease, "0.5.0") }
-
-// finishPlanOf has a real release begin a plan, which the current sources must finish as the version next. In the other
+// TestUpgradePlanOfTheRelease has the latest release begin a plan, which the current sources must finish. In the other
 // tests, they play every release.
-func finishPlanOf(t *testing.T, commit lab.ReleaseCommit, next string) {
+func TestUpgradePlanOfTheRelease(t *testing.T) {
+	const next = "0.6.0"
 	needtest.Root(t)
 	needtest.Programs(t, "systemd-nspawn", "mmdebstrap", "gpg", "apt-ftparchive", "createrepo_c")
-	needtest.Commit(t, string(commit))
+	needtest.Commit(t, string(lab.LatestRelease))
 
-	released, err := commit.BuildDeb(t.Context(), "../../..")
+	released, err := lab.LatestRelease.BuildDeb(t.Context(), "../../..")
 	require(t, err)
 	s := formSite(t, newHostsWithPackage(t, 2, released))
 	checkConnection := s.holdConnection()
@@ -164,18 +161,12 @@ func TestUpgradeHaltsWithRunningGuests(t *testing.T) {
 func TestUpgradeNeedsEveryHost(t *testing.T) {
 	s, ctx := newHosts(t, 2), t.Context()
 	a, b := s.hosts[0], s.hosts[1]
-	released, err := lab.ThirdRelease.BuildVmctl(ctx, s.root)
-	require(t, err)
-	require(t, b.host.CopyFile(ctx, released, "/root/released"))
-	b.run("systemctl stop vmctl; rm -r /var/lib/vmctl; install /root/released /usr/bin/vmctl; systemctl start vmctl; vmctl cluster init shop")
+	b.run("vmctl cluster init shop")
 	a.run(fmt.Sprintf("vmctl cluster join %s:7440 --token %s", s.B.Addr, strings.TrimSpace(b.run("vmctl cluster token 2>/dev/null"))))
 	awaitPeer := func() {
 		a.waitUntil("b answers", func() bool { return !strings.Contains(a.run("vmctl upgrade status"), "does not answer") })
 	}
 	awaitPeer()
-	a.expectRefusal(startUpgrade+"--to 0.5.0", "node b: the agent runs vmctl 0.3.0")
-	b.expectRefusal("/srv/"+startUpgrade+"--to 0.5.0", "cannot follow an upgrade plan")
-	b.run("dpkg -i /root/vmctl.deb")
 
 	require(t, s.Partition(ctx, s.A, s.B))
 	a.expectRefusal(startUpgrade+"--to 0.5.0", "node b does not answer")

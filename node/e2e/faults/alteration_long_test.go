@@ -43,7 +43,7 @@ func TestAlteredImagesLoseNoData(t *testing.T) {
 		awaitResyncs(u, 1)
 		return u
 	}
-	runFaults(t, currentBinary, formWithLongLeases, []fault{
+	runFaults(t, formWithLongLeases, []fault{
 		{name: "a drive returns wrong data", reproduce: func(s *site) string {
 			u := create(s, "rotten", "raw", "--start")
 			defer u.remove()

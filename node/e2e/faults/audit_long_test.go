@@ -27,16 +27,13 @@ import (
 	"vmctl/vm/wait"
 )
 
-// TestAuditAndS3WithOlderPeer checks audit events and S3 backup targets in a mixed-version cluster.
-// Host b runs release 0.2.0 and is upgraded in the last case.
-func TestAuditAndS3WithOlderPeer(t *testing.T) {
+// TestAuditAndS3WithTheLatestRelease checks audit events and S3 backup targets in a mixed-version cluster.
+// Host b runs the latest release, and is upgraded in the last case.
+func TestAuditAndS3WithTheLatestRelease(t *testing.T) {
 	t.Setenv("SUDO_USER", "anna")
-	release, err := lab.SecondRelease.BuildVmctl(t.Context(), "../../..")
-	if err != nil {
-		t.Fatal(err)
-	}
+	release := buildLatestRelease(t)
 	var target, ca string
-	runFaults(t, currentBinary, func(s *site) {
+	runFaults(t, func(s *site) {
 		s.B.SetAgentBinary(release)
 		s.must(s.FormCluster(s.t.Context()))
 		target, ca = s.serveStrictS3(true, "the-token")
@@ -44,19 +41,19 @@ func TestAuditAndS3WithOlderPeer(t *testing.T) {
 		s.startSmallGuest(s.B, "there")
 		s.awaitProtected(s.A, "here")
 	}, []fault{
-		{"a change that the older node carries out", "", func(s *site) string {
+		{"a change that the older node carries out", func(s *site) string {
 			return expectSuccess("vm", "pause", "there")(s) + s.expectEvent(s.A, "there", "sudo user anna", "/pause")
 		}},
-		{"a change that the older node forwards", "", func(s *site) string {
+		{"a change that the older node forwards", func(s *site) string {
 			s.vmctl(s.B, "vm", "set", "here", "--autostart")
 			return s.expectEvent(s.A, "here", "sudo user anna", "on node b")
 		}},
-		{"a bucket that the older node cannot open", "", func(s *site) string {
+		{"a bucket with a session token and its own CA", func(s *site) string {
 			s.setAWSEnv("AWS_SESSION_TOKEN=the-token")
-			return expectOutput("until it is upgraded", "backup", "place", "add", "cloud", target, "--ca-file", ca)(s) +
+			return expectSuccess("backup", "place", "add", "cloud", target, "--ca-file", ca)(s) +
 				expectSuccess("backup", "run", "here")(s)
 		}},
-		{"the bucket after the upgrade", "", func(s *site) string {
+		{"the bucket after the upgrade", func(s *site) string {
 			s.restartAgent(s.B, func() { s.B.SetAgentBinary(currentBinary) })
 			return s.eventually(time.Minute, func() string {
 				if out, _ := s.vmctl(s.B, "backup", "place", "ls"); !strings.Contains(out, "ready") {
@@ -108,11 +105,8 @@ var leaseTroubleRE = regexp.MustCompile(`event=(lease-expir[a-z]*|guard-failed|r
 // or replication by making the most expensive API calls. Meanwhile an administrator must be served,
 // and both the current and the released CLI must receive every event.
 func TestReadersDoNotStarveLeases(t *testing.T) {
-	release, err := lab.SecondRelease.BuildVmctl(t.Context(), "../../..")
-	if err != nil {
-		t.Fatal(err)
-	}
-	regress(t, formWithFullEventLog, []fault{{"400 readers", "refused none", func(s *site) string {
+	release := buildLatestRelease(t)
+	runFaults(t, formWithFullEventLog, []fault{{"400 readers", func(s *site) string {
 		viewer, admin := s.consoleClient(api.Look), s.consoleClient(api.Administer)
 		paths := []string{"/v1/events", "/v1/events", "/v1/events?vm=nosuch", "/v1/ha/till", "/v1/status", "/openapi.json"}
 		logged, began, cpu := len(lab.ReadFileFrom(s.A.AgentLogPath(), 0)), time.Now(), s.agentCPUTime()

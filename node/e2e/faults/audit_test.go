@@ -98,7 +98,7 @@ func TestAuditTrail(t *testing.T) {
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "hunter2")
 	var viewer, operator string
 	const guestOutput = "\x1b]0;owned\x07\x1b[31mred\x1b[0m\n"
-	regress(t, func(s *site) {
+	runFaults(t, func(s *site) {
 		s.must(s.FormCluster(s.t.Context()))
 		disk := filepath.Join(s.dir, "boot.raw")
 		s.must(lab.WriteBootDisk(disk, guestOutput, 2<<20))
@@ -113,31 +113,31 @@ func TestAuditTrail(t *testing.T) {
 			return nil
 		}))
 	}, []fault{
-		{"a guest's escape codes reach the terminal", "owned", func(s *site) string {
+		{"a guest's escape codes reach the terminal", func(s *site) string {
 			if shown := s.runOnTerminal("vm", "logs", "there"); strings.ContainsAny(shown, "\x1b\x07") || !strings.Contains(shown, "red\r\n") {
 				return fmt.Sprintf("%q", shown)
 			}
 			return ""
 		}},
-		{"a forwarded change names nobody", "no event", func(s *site) string {
+		{"a forwarded change names nobody", func(s *site) string {
 			return expectSuccess("vm", "set", "there", "--autostart", "--force")(s) +
 				s.expectEvent(s.A, "there", "root (sudo user anna", "forced", "autostart=true") +
 				s.expectEvent(s.B, "there", "root (sudo user anna", "on node a", "forced", "autostart=true")
 		}},
-		{"a change by a token is missing from the guest's events", "no event", func(s *site) string {
+		{"a change by a token is missing from the guest's events", func(s *site) string {
 			s.consoleCall(operator, "POST", "/v1/vms/there/pause", "")
 			return s.expectEvent(s.A, "there", "robot asks from "+lab.SwitchAddr, "/pause") +
 				s.expectEvent(s.B, "there", "robot asks from "+lab.SwitchAddr, "through node a")
 		}},
-		{"a refused command leaves no event", "no event", func(s *site) string {
+		{"a refused command leaves no event", func(s *site) string {
 			s.vmctl(s.A, "vm", "rm", "there")
 			return s.expectEvent(s.B, "there", "request-refused", "anna", "DELETE /v1/vms/there")
 		}},
-		{"a failed login leaves no event", "no event", func(s *site) string {
+		{"a failed login leaves no event", func(s *site) string {
 			s.consoleCall("", "POST", "/session", `{"name": "hunter2", "secret": "hunter2"}`)
 			return s.expectEvent(s.A, "", "login-failed", "an unknown user from "+lab.SwitchAddr)
 		}},
-		{"calls beyond a role leave no event, or one each", "no event", func(s *site) string {
+		{"calls beyond a role leave no event, or one each", func(s *site) string {
 			for range 40 {
 				s.consoleCall(viewer, "POST", "/v1/vms/there/kill", "")
 			}
@@ -146,15 +146,12 @@ func TestAuditTrail(t *testing.T) {
 			}
 			return s.expectEvent(s.A, "there", "request-refused", "monitor", "/kill", "role operator")
 		}},
-		{"the password of a bucket's URL is echoed", "hunter",
-			expectSecretRedacted("backup", "place", "add", "cloud", "s3:https://id:hunter/2@127.0.0.1:1/bucket")},
-		{"the password of an image's URL is echoed", "hunter",
-			expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "https://anna:hunter/2@127.0.0.1:1/a.img")},
-		{"the signature of an image's URL is echoed", "hunter",
-			expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "ftp://127.0.0.1:1/a.img?signature=hunter2")},
-		{"the password of a machine's URL is echoed", "hunter", expectSecretRedacted("import", "ssh://root:hunter2@127.0.0.1:1/path")},
-		{"a password in place of an argument is echoed", "hunter", expectSecretRedacted("console", "user", "anna", "hunter2")},
-		{"the password of a spec is echoed", "hunter", func(s *site) string {
+		{"the password of a bucket's URL is echoed", expectSecretRedacted("backup", "place", "add", "cloud", "s3:https://id:hunter/2@127.0.0.1:1/bucket")},
+		{"the password of an image's URL is echoed", expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "https://anna:hunter/2@127.0.0.1:1/a.img")},
+		{"the signature of an image's URL is echoed", expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "ftp://127.0.0.1:1/a.img?signature=hunter2")},
+		{"the password of a machine's URL is echoed", expectSecretRedacted("import", "ssh://root:hunter2@127.0.0.1:1/path")},
+		{"a password in place of an argument is echoed", expectSecretRedacted("console", "user", "anna", "hunter2")},
+		{"the password of a spec is echoed", func(s *site) string {
 			return expectSecretRedacted("vm", "create", "-f", s.writeFile("spec", "name: new\ncloud_init:\n  user: anna\n  password:hunter2\n"))(s)
 		}},
 	})
@@ -205,15 +202,15 @@ func (s *site) agentPeakRSS() int {
 // TestClientLimits checks that a single client can neither inflate the agent's memory nor lock
 // other clients out.
 func TestClientLimits(t *testing.T) {
-	regress(t, startStandalone, []fault{
-		{"a spec repeats one key", "the agent's peak", func(s *site) string {
+	runFaults(t, startStandalone, []fault{
+		{"a spec repeats one key", func(s *site) string {
 			_, err := s.A.API().Create(s.t.Context(), []byte(strings.Repeat("name: x\n", 1000)))
 			if peak := s.agentPeakRSS(); err == nil || !strings.Contains(err.Error(), "already defined") || len(err.Error()) > 1000 || peak >= 80 {
 				return fmt.Sprintf("the agent's peak is %d MiB, and it answers %.200v", peak, err)
 			}
 			return ""
 		}},
-		{"idle connections fill the console", "locked out", func(s *site) string {
+		{"idle connections fill the console", func(s *site) string {
 			get := s.consoleClient(api.Administer)
 			for range 1100 {
 				conn, err := s.dialFromHostA(s.t.Context(), "tcp", consoleAddr)

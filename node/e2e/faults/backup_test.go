@@ -27,7 +27,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/packaging/lab"
-	"vmctl/store/needtest"
 )
 
 // mustVmctl runs a vmctl command that must succeed and returns its output.
@@ -111,7 +110,7 @@ func (s *site) expectMissingRecordDetected(h *lab.Host, target, record string) s
 // a disaster recovery drill.
 func TestBackupRepository(t *testing.T) {
 	var records []string
-	regress(t, func(s *site) {
+	runFaults(t, func(s *site) {
 		s.must(s.A.PowerOn(s.t.Context()))
 		s.must(s.B.PowerOn(s.t.Context()))
 		s.mustVmctl(s.A, "vm", "create", "db", "--memory", "32M", "--disk", "1M")
@@ -123,44 +122,44 @@ func TestBackupRepository(t *testing.T) {
 		records = append(records, s.backUpWithLabel(s.A, "nas", "second"), s.backUpWithLabel(s.A, "nas", "production"))
 		s.addBackupTarget(s.B, "nas", "key")
 	}, []fault{
-		{"another host misses a missing record", "check passes", func(s *site) string { return s.expectMissingRecordDetected(s.B, "nas", records[2]) }},
-		{"its own cluster misses an older record", "check passes", func(s *site) string { return s.expectMissingRecordDetected(s.A, "nas", records[1]) }},
-		{"the schedule is lost with a restore", "no schedule", func(s *site) string {
+		{"another host misses a missing record", func(s *site) string { return s.expectMissingRecordDetected(s.B, "nas", records[2]) }},
+		{"its own cluster misses an older record", func(s *site) string { return s.expectMissingRecordDetected(s.A, "nas", records[1]) }},
+		{"the schedule is lost with a restore", func(s *site) string {
 			s.restoreAndReadLabel(s.B)
 			if out := s.mustVmctl(s.B, "backup", "place", "ls"); !strings.Contains(out, "yearly") || !strings.Contains(out, "7 last") {
 				return "no schedule: " + out
 			}
 			return ""
 		}},
-		{"status hides that a restored guest has no backups", "it says", func(s *site) string {
+		{"status hides that a restored guest has no backups", func(s *site) string {
 			s.mustVmctl(s.B, "backup", "run", "db", "--schedule", "off")
 			if out, _ := s.vmctl(s.B, "status"); !strings.Contains(out, "NO BACKUPS") {
 				return "it says " + out
 			}
 			return ""
 		}},
-		{"production restores the drill's backup", "it has drill", func(s *site) string {
+		{"production restores the drill's backup", func(s *site) string {
 			s.backUpWithLabel(s.B, "nas", "drill")
 			if label := s.restoreAndReadLabel(s.A); label != "production" {
 				return "it has " + label
 			}
 			return ""
 		}},
-		{"the list has no origins", "DESCRIPTION", func(s *site) string {
+		{"the list has no origins", func(s *site) string {
 			if out := s.mustVmctl(s.A, "backup", "ls"); strings.Count(out, " shop") != 3 || !strings.Contains(out, "drill (foreign") {
 				return out
 			}
 			return ""
 		}},
-		{"the drill's prune removes production's backups", "1 of 4", func(s *site) string {
+		{"the drill's prune removes production's backups", func(s *site) string {
 			s.mustVmctl(s.B, "backup", "prune", "nas", "--vm", "db", "--keep-last", "1")
 			if left := len(s.repositoryFiles("nas", "snapshots/*")); left != 4 {
 				return fmt.Sprintf("%d of 4 backups are left", left)
 			}
 			return ""
 		}},
-		{"USB disks that take turns look damaged", "is missing", func(s *site) string { return checkDiskRotation(s, "key") }},
-		{"the second USB disk's key locks the first out", "wrong key", func(s *site) string { return checkDiskRotation(s, "other-key") }},
+		{"USB disks that take turns look damaged", func(s *site) string { return checkDiskRotation(s, "key") }},
+		{"the second USB disk's key locks the first out", func(s *site) string { return checkDiskRotation(s, "other-key") }},
 	})
 }
 
@@ -191,22 +190,12 @@ func checkDiskRotation(s *site, secondKey string) string {
 	return ""
 }
 
-func TestBackupsOfRelease(t *testing.T) { shareRepositoryWith(t, lab.LatestRelease) }
-
-func TestBackupsOfTheSecondRelease(t *testing.T) { shareRepositoryWith(t, lab.SecondRelease) }
-
-// shareRepositoryWith checks that the current version and a release can share a
+// TestBackupsOfRelease checks that the current version and the latest release can share a
 // repository that the release created. Host a is upgraded; host b stays on the release.
-func shareRepositoryWith(t *testing.T, commit lab.ReleaseCommit) {
-	needtest.Lab(t)
-	needtest.Commit(t, string(commit))
-
-	release, err := commit.BuildVmctl(t.Context(), "../../..")
-	if err != nil {
-		t.Fatal(err)
-	}
+func TestBackupsOfRelease(t *testing.T) {
+	release := buildLatestRelease(t)
 	var records []string
-	runFaults(t, currentBinary, func(s *site) {
+	runFaults(t, func(s *site) {
 		s.A.SetAgentBinary(release)
 		s.B.SetAgentBinary(release)
 		s.must(s.FormCluster(s.t.Context()))
@@ -327,23 +316,23 @@ func (s *site) setAWSEnv(variables ...string) {
 // TestS3Access checks that S3 targets work with the settings of the AWS CLI: session tokens, CA
 // bundles, regions and profiles.
 func TestS3Access(t *testing.T) {
-	regress(t, startStandalone, []fault{
-		{"a session token is dropped", "wants the-token", func(s *site) string {
+	runFaults(t, startStandalone, []fault{
+		{"a session token is dropped", func(s *site) string {
 			target, _ := s.serveStrictS3(false, "the-token")
 			s.setAWSEnv("AWS_SESSION_TOKEN=the-token")
 			return expectSuccess("backup", "place", "add", "token", target)(s)
 		}},
-		{"a private CA is not trusted", "certificate", func(s *site) string {
+		{"a private CA is not trusted", func(s *site) string {
 			target, ca := s.serveStrictS3(true)
 			s.setAWSEnv("AWS_CA_BUNDLE=" + ca)
 			return expectSuccess("backup", "place", "add", "ca", target)(s)
 		}},
-		{"AWS_REGION is not the bucket's", "wants eu-west-3", func(s *site) string {
+		{"AWS_REGION is not the bucket's", func(s *site) string {
 			target, _ := s.serveStrictS3(false, "eu-west-3/s3/")
 			s.setAWSEnv("AWS_REGION=us-west-1")
 			return expectSuccess("backup", "place", "add", "region", target)(s)
 		}},
-		{"the last profile wins", "wants Credential=SITE", func(s *site) string {
+		{"the last profile wins", func(s *site) string {
 			target, _ := s.serveStrictS3(false, "Credential=SITE")
 			s.setAWSEnv("AWS_PROFILE=site")
 			file := s.writeFile("credentials", "[site]\naws_access_key_id = SITE\naws_secret_access_key = a\n"+

@@ -46,20 +46,20 @@ var durationRE = regexp.MustCompile(`[0-9.]+m?s\b`)
 // TestStatusReporting checks that a cluster's status, events and alarms are accurate and free of
 // noise.
 func TestStatusReporting(t *testing.T) {
-	regressFirstRelease(t, formWithProtectedGuest, []fault{
-		{"each start of a guest raises an alarm", "unprotected", expectOutputLacks("unprotected", "events")},
-		{"the peer's guests count as this node's", "1 guest", expectOutputWithin("0 guests", 0, "status")},
-		{"what the peer did is missing", "agent-started", expectOutputWithin("guest-created      there", 0, "events")},
-		{"decisions fill the events", "decision", expectOutputLacks(" decision ", "events")},
-		{"the witness is called by a number", "witness-", expectOutputLacks("witness-", "ha", "why", "there")},
-		{"one warning comes four times", "vmctl: warning", func(s *site) string {
+	runFaults(t, formWithProtectedGuest, []fault{
+		{"each start of a guest raises an alarm", expectOutputLacks("unprotected", "events")},
+		{"the peer's guests count as this node's", expectOutputWithin("0 guests", 0, "status")},
+		{"what the peer did is missing", expectOutputWithin("guest-created      there", 0, "events")},
+		{"decisions fill the events", expectOutputLacks(" decision ", "events")},
+		{"the witness is called by a number", expectOutputLacks("witness-", "ha", "why", "there")},
+		{"one warning comes four times", func(s *site) string {
 			out, _ := s.vmctl(s.A, "vm", "create", "heavy", "--memory", "32M", "--cpus", "2", "--protection", "restart", "--start")
 			if strings.Count(out, "vmctl: warning") > 1 {
 				return out
 			}
 			return ""
 		}},
-		{"an alarm contradicts itself", "would lose more than", func(s *site) string {
+		{"an alarm contradicts itself", func(s *site) string {
 			text := func() string {
 				status, err := s.B.API().Status(s.t.Context())
 				s.must(err)
@@ -92,7 +92,7 @@ func TestStatusReporting(t *testing.T) {
 			}
 			return ""
 		}},
-		{"a planned move is a warning", "warning  guest-", func(s *site) string {
+		{"a planned move is a warning", func(s *site) string {
 			_, _ = s.vmctl(s.B, "node", "maintenance", "on")
 			s.must(lab.Eventually(s.t.Context(), 20*time.Second, func() error {
 				if problem := s.checkRunning(s.A, "there")(); problem != "" {
@@ -103,7 +103,7 @@ func TestStatusReporting(t *testing.T) {
 			s.vmctl(s.B, "node", "maintenance", "off")
 			return expectOutputLacks("warning  guest-", "events", "--vm", "there")(s)
 		}},
-		{"a resync shows an old reason", "it is copied, and says", func(s *site) string {
+		{"a resync shows an old reason", func(s *site) string {
 			const slow = 30_000_000 // bit/s; the resync takes about 10 s
 			replica := func(test func(api.Replica) bool) (reason string) {
 				s.t.Helper()
@@ -151,8 +151,8 @@ func TestProtectedStatus(t *testing.T) {
 			})
 		}
 	}
-	regressFirstRelease(t, formWithProtectedGuest, []fault{
-		{"a port that the guest wants is taken there", "it says PROTECTED", func(s *site) string {
+	runFaults(t, formWithProtectedGuest, []fault{
+		{"a port that the guest wants is taken there", func(s *site) string {
 			s.startSmallGuest(s.B, "first", "--nic", "user,forward=tcp:0.0.0.0:18080:80")
 			s.startSmallGuest(s.A, "second", "--nic", "user,forward=tcp:0.0.0.0:18080:80", "--protection", "resume")
 			s.awaitProtected(s.A, "second")
@@ -160,7 +160,7 @@ func TestProtectedStatus(t *testing.T) {
 			expectSuccess("vm", "rm", "--force", "second")(s)
 			return problem
 		}},
-		{"the firewall there drops what crosses the bridge", "it says PROTECTED", func(s *site) string {
+		{"the firewall there drops what crosses the bridge", func(s *site) string {
 			s.startSmallGuest(s.A, "bridged", "--nic", "bridge=br0", "--protection", "resume")
 			s.awaitProtected(s.A, "bridged")
 			const rules = `echo 1 >/proc/sys/net/bridge/bridge-nf-call-iptables
@@ -175,7 +175,7 @@ nft add rule ip filter FORWARD oifname docker0 accept`
 			expectSuccess("vm", "rm", "--force", "bridged")(s)
 			return problem
 		}},
-		{"it is shutting down", "it says PROTECTED", func(s *site) (problem string) {
+		{"it is shutting down", func(s *site) (problem string) {
 			s.ip(s.B, "link add lonely0 type bridge")
 			s.startSmallGuest(s.B, "stays", "--nic", "bridge=lonely0") // ignores the power button and cannot migrate
 			expectSuccess("vm", "rm", "--force", "there")(s)           // this guest would move to host a and be unprotected there
@@ -198,11 +198,11 @@ nft add rule ip filter FORWARD oifname docker0 accept`
 // TestHostNetworkChanges checks that a missing or changed address, a DNS failure or a new hostname
 // does not keep the agent from starting and running its guests.
 func TestHostNetworkChanges(t *testing.T) {
-	regressFirstRelease(t, func(s *site) {
+	runFaults(t, func(s *site) {
 		s.must(s.FormCluster(s.t.Context()))
 		s.startSmallGuest(s.B, "there")
 	}, []fault{
-		{"the address is not there yet", "cannot assign requested address", func(s *site) string {
+		{"the address is not there yet", func(s *site) string {
 			s.must(s.B.PowerCut(s.t.Context())) // leaves the cable unplugged, so DHCP would give no address
 			s.ip(s.B, "addr del "+s.B.Addr+"/24 dev br0")
 			s.must(s.B.StartAgentNoWait())
@@ -217,15 +217,15 @@ func TestHostNetworkChanges(t *testing.T) {
 			}
 			return problem
 		}},
-		{"a name does not resolve", "lookup nowhere.invalid", func(s *site) string {
+		{"a name does not resolve", func(s *site) string {
 			s.launchAgent(s.B, "", "--name", "b", "--listen", "nowhere.invalid:7440")
 			return s.expectServing(s.B)
 		}},
-		{"the host was renamed", "this state directory is node b", func(s *site) string {
+		{"the host was renamed", func(s *site) string {
 			s.launchAgent(s.B, "hostname elsewhere; ", "--listen", s.B.Addr+":7440")
 			return s.expectServing(s.B)
 		}},
-		{"the address has changed", "is not protected", func(s *site) string {
+		{"the address has changed", func(s *site) string {
 			if !s.B.HasAgentExited() {
 				s.must(s.B.KillAgent())
 			}
@@ -250,19 +250,15 @@ func TestHostNetworkChanges(t *testing.T) {
 // failovers retain only the configured number of diverged disks, and that an in-sync replica takes
 // over after an outage of all hosts.
 func TestFailovers(t *testing.T) {
-	regressFirstRelease(t, formWithProtectedGuest, []fault{
-		{"a bridge that comes late costs the guest its memory", "guest-started", func(s *site) string {
+	runFaults(t, formWithProtectedGuest, []fault{
+		{"a bridge that comes late costs the guest its memory", func(s *site) string {
 			s.ip(s.A, "link add till0 type bridge")
 			s.startSmallGuest(s.A, "till", "--protection", "resume", "--nic", "bridge=till0")
 			s.awaitProtected(s.A, "till")
 			s.must(s.A.PowerCut(s.t.Context()))
 			time.Sleep(5 * time.Second) // let host b attempt the resume without the bridge
 			s.ip(s.B, "link add till0 type bridge")
-			timeout := defaultTimeout
-			if s.isRelease() { // the released vmctl has stopped retrying the resume by now
-				timeout /= 6
-			}
-			if problem := s.eventually(timeout, s.checkRunning(s.B, "till")); problem != "" {
+			if problem := s.eventually(defaultTimeout, s.checkRunning(s.B, "till")); problem != "" {
 				s.vmctl(s.B, "vm", "start", "till") // as the user would
 			}
 			problem := expectOutputLacks("guest-started", "events", "--vm", "till")(s)
@@ -270,9 +266,9 @@ func TestFailovers(t *testing.T) {
 			s.awaitProtected(s.B, "there")
 			return problem
 		}},
-		{"five copies are kept, where two were asked for", "5 copies", func(s *site) string {
+		{"five copies are kept, where two were asked for", func(s *site) string {
 			for _, h := range []*lab.Host{s.B, s.A, s.B, s.A, s.B} {
-				time.Sleep(2 * time.Second) // the release reports the guest as protected before the peer knows
+				time.Sleep(2 * time.Second)
 				s.must(h.PowerCut(s.t.Context()))
 				other := s.A
 				if h == s.A {
@@ -296,7 +292,7 @@ func TestFailovers(t *testing.T) {
 				return ""
 			})
 		}},
-		{"an outage of all hosts leaves a guest off whose replica was in sync", "there is", func(s *site) string {
+		{"an outage of all hosts leaves a guest off whose replica was in sync", func(s *site) string {
 			ctx := s.t.Context()
 			v, err := s.A.API().VM(ctx, "there")
 			s.must(err)

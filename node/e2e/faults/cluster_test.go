@@ -44,18 +44,18 @@ func TestSetupMistakes(t *testing.T) {
 		out, _ := s.vmctl(h, args...)
 		return strings.TrimSpace(out)
 	}
-	regressFirstRelease(t, func(s *site) { s.must(s.FormCluster(s.t.Context())) }, []fault{
-		{"a join token for a witness", "a witness token is needed", func(s *site) string {
+	runFaults(t, func(s *site) { s.must(s.FormCluster(s.t.Context())) }, []fault{
+		{"a join token for a witness", func(s *site) string {
 			return expectOutput("`vmctl witness token` prints", "witness", "add", s.Witness.Addr+":7441", "--token", token(s, s.A, "cluster", "token"))(s)
 		}},
-		{"a fence agent that is not installed", "fence agent failed", func(s *site) string {
+		{"a fence agent that is not installed", func(s *site) string {
 			s.restartAgent(s.A, func() { s.must(s.A.WriteAgentConfig("fence: {agent: fence_nosuch}\n")) })
 			if problem := expectPeerReachable(s); problem != "" {
 				s.t.Fatal(problem)
 			}
 			return expectOutput("fence_nosuch is not installed on node a", "ha", "mode", "fence")(s)
 		}},
-		{"an IPv6 address without brackets", "is not ADDR:PORT", func(s *site) string {
+		{"an IPv6 address without brackets", func(s *site) string {
 			s.launchAgent(s.A, "", "--name", "a", "--listen", "2001:db8::1:7440")
 			<-s.A.AgentExited()
 			if logTail := lab.TailFile(s.A.AgentLogPath(), 3); !strings.Contains(logTail, "write [2001:db8::1]:7440") {
@@ -106,7 +106,7 @@ func expectPeerReachable(s *site) string {
 // TestStoppedGuestsTakeNoMemory checks that admission control ignores stopped guests, and that the
 // peer frees the RAM image of a killed guest. Each host has memory for one running guest.
 func TestStoppedGuestsTakeNoMemory(t *testing.T) {
-	regress(t, func(s *site) {
+	runFaults(t, func(s *site) {
 		for _, h := range []*lab.Host{s.A, s.B} {
 			s.must(h.WriteAgentConfig("guest-memory: 600M\n"))
 		}
@@ -115,9 +115,9 @@ func TestStoppedGuestsTakeNoMemory(t *testing.T) {
 			s.t.Fatal(out)
 		}
 	}, []fault{
-		{"a stopped guest of the peer counts", "already need", expectSuccess("vm", "create", "one", "--memory", "32M")},
-		{"a stopped guest of this host counts", "already need", expectSuccess("vm", "create", "two", "--memory", "32M")},
-		{"a killed guest's image stays on the peer", "the peer holds", func(s *site) string {
+		{"a stopped guest of the peer counts", expectSuccess("vm", "create", "one", "--memory", "32M")},
+		{"a stopped guest of this host counts", expectSuccess("vm", "create", "two", "--memory", "32M")},
+		{"a killed guest's image stays on the peer", func(s *site) string {
 			expectSuccess("vm", "rm", "theirs", "--force")(s)
 			s.startSmallGuest(s.A, "killed", "--protection", "resume", "--disk", "1M")
 			s.awaitProtected(s.A, "killed")
@@ -169,21 +169,21 @@ func TestNothingIsSilentlyDisabled(t *testing.T) {
 			return exitProblem
 		}
 	}
-	regress(t, func(s *site) {
+	runFaults(t, func(s *site) {
 		s.must(s.A.WriteAgentConfig("guest-memory: 600M\n"))
 		startStandalone(s)
 		s.startSmallGuest(s.A, "db")
 	}, []fault{
-		{"a second guest is refused at its creation, not at its start", "already need", func(s *site) string {
+		{"a second guest is refused at its creation, not at its start", func(s *site) string {
 			if problem := expectSuccess("vm", "create", "second", "--memory", "32M")(s); problem != "" {
 				return problem
 			}
 			return expectOutput("would have to run", "vm", "start", "second")(s)
 		}},
-		{"state-dir changes", "the agent runs", refused("state-dir", func(s *site) string { return filepath.Join(s.dir, "data") })},
-		{"ram-dir changes", "the agent runs", refused("ram-dir", func(s *site) string { return filepath.Join(s.A.GuestRAMDir(), "other") })},
-		{"runtime-dir changes", "the agent runs", refused("runtime-dir", func(s *site) string { return filepath.Join(filepath.Dir(s.A.APISocket()), "2") })},
-		{"the MAC filter is off without a warning", "it is done", func(s *site) string {
+		{"state-dir changes", refused("state-dir", func(s *site) string { return filepath.Join(s.dir, "data") })},
+		{"ram-dir changes", refused("ram-dir", func(s *site) string { return filepath.Join(s.A.GuestRAMDir(), "other") })},
+		{"runtime-dir changes", refused("runtime-dir", func(s *site) string { return filepath.Join(filepath.Dir(s.A.APISocket()), "2") })},
+		{"the MAC filter is off without a warning", func(s *site) string {
 			s.launchAgent(s.A, `set -- setpriv --bounding-set -bpf,-sys_admin "$@"; `, "--name", "a", "--jail=false")
 			if problem := s.expectServing(s.A); problem != "" {
 				s.t.Fatal(problem)

@@ -23,8 +23,8 @@ func TestReplicaConvergesLong(t *testing.T) {
 // TestMissedResize checks that offline migration does not lose a resize when the peer's replica is
 // marked in sync but still has the old size.
 func TestMissedResize(t *testing.T) {
-	regress(t, formWithRestartSafeLease, []fault{
-		{"a stopped guest is migrated to a peer that missed a resize", "the owner has other data", func(s *site) string {
+	runFaults(t, formWithRestartSafeLease, []fault{
+		{"a stopped guest is migrated to a peer that missed a resize", func(s *site) string {
 			g := newModelGuest(s, "missed")
 			g.stop()
 			g.losePeer(false)
@@ -41,7 +41,7 @@ func TestMissedResize(t *testing.T) {
 // owner stays in that state because it reaches neither peer nor witness, and so cannot mark the
 // replica outdated.
 func TestAgentKilledWhileUnprotecting(t *testing.T) {
-	regress(t, formWithRestartSafeLease, []fault{{"the mirrors stay", "resize disk", func(s *site) string {
+	runFaults(t, formWithRestartSafeLease, []fault{{"the mirrors stay", func(s *site) string {
 		g := newModelGuest(s, "unprotected")
 		s.must(s.A.UnplugNetwork(s.t.Context()))
 
@@ -73,34 +73,6 @@ func TestAgentKilledWhileUnprotecting(t *testing.T) {
 			return problem
 		}
 		g.disks[0].data = append(g.disks[0].data, make([]byte, diskStep)...)
-		return g.checkConverged()
-	}}})
-}
-
-// TestUpgradeRepairsReplica checks that upgrading the peer repairs a replica that the latest
-// release has broken.
-func TestUpgradeRepairsReplica(t *testing.T) {
-	release, err := lab.SecondRelease.BuildVmctl(t.Context(), "../../..")
-	if err != nil {
-		t.Fatal(err)
-	}
-	runFaults(t, currentBinary, func(s *site) {
-		s.A.SetAgentBinary(release)
-		s.B.SetAgentBinary(release)
-		formWithRestartSafeLease(s)
-	}, []fault{{name: "after a resize and an add", reproduce: func(s *site) string {
-		g := newModelGuest(s, "broken")
-		g.losePeer(false)
-		g.resize(0, diskStep)
-		g.add("data", "raw", diskStep)
-		g.regainPeer()
-		broken := expectOutputWithin("another size", settleTimeout, "status")
-		if out := broken(s); out != "" {
-			return "the release has not broken the replica: " + strings.TrimSpace(out)
-		}
-		g.resize(0, diskStep)
-		s.B.SetAgentBinary(currentBinary)
-		g.killAndRestartAgent(s.B)
 		return g.checkConverged()
 	}}})
 }

@@ -18,15 +18,15 @@ var (
 // TestReplicaFollowsChanges checks that the replica converges after disk changes that the peer
 // receives all at once, or misses altogether.
 func TestReplicaFollowsChanges(t *testing.T) {
-	regress(t, formWithRestartSafeLease, []fault{
-		{"a resize and an add while the peer is down", "another size", func(s *site) string {
+	runFaults(t, formWithRestartSafeLease, []fault{
+		{"a resize and an add while the peer is down", func(s *site) string {
 			g := newModelGuest(s, "added")
 			g.losePeer(false)
 			g.resize(0, diskStep)
 			g.add("data", "raw", diskStep)
 			return g.finish()
 		}},
-		{"a stopped guest is restored and migrated", "the owner has other data", func(s *site) string {
+		{"a stopped guest is restored and migrated", func(s *site) string {
 			g := newModelGuest(s, "restored")
 			g.snapshot(false)
 			g.resize(0, diskStep)
@@ -49,7 +49,7 @@ const opsPerCheck = 20
 
 func runRandomOperations(t *testing.T, seed uint64, steps int) {
 	t.Logf("to replay: go test ./node/e2e/faults -run 'TestReplicaConverges$' -converge.seed %d -converge.steps %d", seed, steps)
-	runFaults(t, currentBinary, formWithRestartSafeLease, []fault{{name: fmt.Sprint("seed ", seed), reproduce: func(s *site) string {
+	runFaults(t, formWithRestartSafeLease, []fault{{name: fmt.Sprint("seed ", seed), reproduce: func(s *site) string {
 		g, random := newModelGuest(s, "random"), rand.New(rand.NewPCG(seed, 0))
 		var deck []func()
 		for step := 1; step <= steps; step++ {

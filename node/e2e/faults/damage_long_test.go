@@ -129,7 +129,7 @@ func TestDamagedImagesSpareTheReplica(t *testing.T) {
 			})
 		}
 	}
-	runFaults(t, currentBinary, formWithLongLeases, []fault{
+	runFaults(t, formWithLongLeases, []fault{
 		{name: "a drain follows an edit", reproduce: func(s *site) string { // first, so that no other guest delays the drain
 			u := create(s, "edited", ",format=raw")
 			s.must(os.WriteFile(u.path, dataOf("edit"), 0))
@@ -249,7 +249,7 @@ func TestDiskMoveLeavesNothingBehind(t *testing.T) {
 		}
 		return ""
 	}
-	runFaults(t, currentBinary, startStandalone, []fault{
+	runFaults(t, startStandalone, []fault{
 		{name: "an editor's writes", reproduce: func(s *site) string {
 			u := createWithData(s, "edited", ",format=raw")
 			defer u.openInEditor()()

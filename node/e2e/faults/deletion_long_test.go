@@ -17,9 +17,8 @@ import (
 )
 
 func TestUnmountedPools(t *testing.T) {
-	const stays = "stays in the pool"
-	compareWithRelease(t, lab.ThirdRelease, formWithLongLeases, []fault{
-		{"the peer forgets the replica of a removed guest", stays, func(s *site) string {
+	runFaults(t, formWithLongLeases, []fault{
+		{"the peer forgets the replica of a removed guest", func(s *site) string {
 			pool := addRemovablePool(s, s.B, "nas")
 			u := createWithData(s, "mirrored", ",replica-pool=nas", "--protection", "restart", "--start")
 			s.awaitProtected(s.A, u.guest)
@@ -37,7 +36,7 @@ func TestUnmountedPools(t *testing.T) {
 			s.restartAgent(s.B, pool.mount)
 			return pool.expectEmptied()
 		}},
-		{"a new agent forgets the disks of a guest that was being created", stays, func(s *site) string {
+		{"a new agent forgets the disks of a guest that was being created", func(s *site) string {
 			pool := addRemovablePool(s, s.A, "late")
 			s.restartAgent(s.A, func() {
 				staging, file := filepath.Join(s.A.StateDir(), "guests", "new.part"), filepath.Join(pool.root, "a", "new-disk0.raw")
@@ -49,7 +48,7 @@ func TestUnmountedPools(t *testing.T) {
 			pool.mount()
 			return pool.expectEmptied()
 		}},
-		{"disk rm promises to keep a file that is lost, and gives up its replica", "is kept in", func(s *site) string {
+		{"disk rm promises to keep a file that is lost, and gives up its replica", func(s *site) string {
 			addRemovablePool(s, s.B, "lost")
 			pool := addRemovablePool(s, s.A, "lost")
 			u := createWithData(s, "only", ",pool=lost", "--protection", "restart", "--start")
@@ -130,8 +129,8 @@ func (p removablePool) expectEmptied() string {
 }
 
 func TestNothingDeletedWithoutProof(t *testing.T) {
-	compareWithRelease(t, lab.ThirdRelease, formWithLongLeases, []fault{
-		{"a migration deletes a disk whose removal was cut", "the data is gone", func(s *site) string {
+	runFaults(t, formWithLongLeases, []fault{
+		{"a migration deletes a disk whose removal was cut", func(s *site) string {
 			u := createWithData(s, "cut", "")
 			u.cutDiskRemoval()
 			s.restartAgent(s.A, func() {})
@@ -139,13 +138,13 @@ func TestNothingDeletedWithoutProof(t *testing.T) {
 			u.awaitSourceCleanup()
 			return cmp.Or(u.expectDataKept(), s.expectEvent(s.A, u.guest, "disk data", "is kept in"))
 		}},
-		{"vm rm deletes a disk whose removal failed", "the data is gone", func(s *site) string {
+		{"vm rm deletes a disk whose removal failed", func(s *site) string {
 			u := createWithData(s, "failed", "")
 			u.cutDiskRemoval()
 			u.mustRun(s.A, "vm", "rm", u.guest)
 			return u.expectDataKept()
 		}},
-		{"vm rm and disk rm forget files in a pool that is not mounted", "stays in the pool", func(s *site) string {
+		{"vm rm and disk rm forget files in a pool that is not mounted", func(s *site) string {
 			pool := addRemovablePool(s, s.A, "fast")
 			whole, part := createWithData(s, "whole", ",pool=fast"), createWithData(s, "part", ",pool=fast")
 			pool.unmount()
@@ -161,7 +160,7 @@ func TestNothingDeletedWithoutProof(t *testing.T) {
 
 func TestMigratedQcow2IsDeleted(t *testing.T) {
 	const stays = "stays on the source"
-	compareWithRelease(t, lab.ThirdRelease, formWithLongLeases, []fault{{"the image stays beside its replica", stays, func(s *site) string {
+	runFaults(t, formWithLongLeases, []fault{{"the image stays beside its replica", func(s *site) string {
 		saved := createWithData(s, "saved", ",format=qcow2", "--protection", "restart")
 		s.must(exec.Command("qemu-img", "snapshot", "-c", "internal", saved.path).Run())
 		saved.mustRun(s.A, "vm", "start", saved.guest)

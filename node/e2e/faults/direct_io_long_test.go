@@ -93,26 +93,26 @@ func TestDirectReads(t *testing.T) {
 	for _, method := range []string{"auto", "uffd-sync"} {
 		t.Run(method, func(t *testing.T) {
 			t.Setenv("VMCTL_DIRTY_TRACKING", method)
-			compareWithRelease(t, lab.ThirdRelease, formWithLongLeases, directReadFaults)
+			runFaults(t, formWithLongLeases, directReadFaults)
 		})
 	}
 }
 
 var directReadFaults = []fault{
-	{"a live migration corrupts the page cache", missedRead, func(s *site) string {
+	{"a live migration corrupts the page cache", func(s *site) string {
 		r := startDirectReader(s, "migrated", "resume", false)
 		r.readDisk()
 		s.mustVmctl(s.A, "migrate", r.guest.Name)
 		return r.finish(s.B)
 	}},
-	{"a snapshot corrupts the page cache", missedRead, func(s *site) string {
+	{"a snapshot corrupts the page cache", func(s *site) string {
 		r := startDirectReader(s, "reverted", "none", false)
 		r.startReading()
 		s.mustVmctl(s.A, "snapshot", "create", r.guest.Name, "reading")
 		s.mustVmctl(s.A, "snapshot", "restore", r.guest.Name, "reading", "--discard-current")
 		return r.finish(s.A)
 	}},
-	{"the audit fails after a hot-plug and an agent restart", missedRead, func(s *site) string {
+	{"the audit fails after a hot-plug and an agent restart", func(s *site) string {
 		r := startDirectReader(s, "audited", "resume", true)
 		r.startReading()
 		s.restartAgent(s.A, func() {})
@@ -121,7 +121,7 @@ var directReadFaults = []fault{
 		s.vmctl(s.A, "vm", "verify", r.guest.Name)
 		return r.finish(s.A)
 	}},
-	{"a failover with ft corrupts the page cache", missedRead, func(s *site) string {
+	{"a failover with ft corrupts the page cache", func(s *site) string {
 		r := startDirectReader(s, "tolerant", "ft", false)
 		r.readDisk()
 		read := time.Now()

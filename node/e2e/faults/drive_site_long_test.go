@@ -30,15 +30,13 @@ type driveSite struct {
 
 // onDrives returns a fault that is reproduced in a lab of its own, with a guest that host a protects
 // at the given level.
-func onDrives(name, symptom, level, lease string, reproduce func(driveSite) string) []fault {
-	return []fault{{name, symptom, func(s *site) string {
+func onDrives(name, level, lease string, reproduce func(driveSite) string) []fault {
+	return []fault{{name, func(s *site) string {
 		d := driveSite{site: s, pools: map[*lab.Host]*drive.Drive{}}
 		d.form(lease)
 		d.guest = d.startGuest(level)
 		problem := reproduce(d)
-		if s.isRelease() {
-			s.t.Log(problem)
-		} else if problem != "" {
+		if problem != "" {
 			for _, h := range s.LiveNodes() {
 				s.vmctl(h, "status")
 				s.vmctl(h, "events")

@@ -23,9 +23,9 @@ import (
 	"vmctl/packaging/lab/drive"
 )
 
-func regressOnDrives(t *testing.T, name, symptom, level, lease string, reproduce func(driveSite) string) {
+func runOnDrives(t *testing.T, name, level, lease string, reproduce func(driveSite) string) {
 	t.Run(name, func(t *testing.T) {
-		compareWithRelease(t, lab.ThirdRelease, unprepared, onDrives(name, symptom, level, lease, reproduce))
+		runFaults(t, unprepared, onDrives(name, level, lease, reproduce))
 	})
 }
 
@@ -34,18 +34,17 @@ func regressOnDrives(t *testing.T, name, symptom, level, lease string, reproduce
 func TestOutageAtEachLevel(t *testing.T) {
 	for _, level := range []string{"restart", "resume", "ft"} {
 		if level != "restart" {
-			regressOnDrives(t, level+" at once", staysDown, level, "2s", outage(0))
+			runOnDrives(t, level+" at once", level, "2s", outage(0))
 		}
-		regressOnDrives(t, level+" seconds apart", staysDown, level, "5s", outage(2*time.Second))
+		runOnDrives(t, level+" seconds apart", level, "5s", outage(2*time.Second))
 	}
 }
 
 // TestReplicaStaysInOrder watches both drives under a writing guest. What a drive holds at a moment is
 // what a power cut can leave, so no page may ever be newer than the log.
 func TestReplicaStaysInOrder(t *testing.T) {
-	const torn = "on the drive of b, a page is newer than the log"
 	for _, level := range []string{"restart", "resume", "ft"} {
-		regressOnDrives(t, level, torn, level, "6s", func(d driveSite) string {
+		runOnDrives(t, level, level, "6s", func(d driveSite) string {
 			w := d.startWriter("conv=fsync")
 			_, err := d.A.WaitForGuestState(d.t.Context(), defaultTimeout, lab.ReplicaSyncedSince(time.Now()))
 			d.must(err)
@@ -142,7 +141,7 @@ func (d driveSite) checkDisk(want []byte) string {
 // owner loses power after the guest's flush, and the peer does when it has had time to take over.
 func TestSecondPowerCut(t *testing.T) {
 	for name, ownerReturns := range map[string]bool{"both return": true, "the peer returns": false} {
-		regressOnDrives(t, name, lacksData, "restart", "2s", func(d driveSite) string {
+		runOnDrives(t, name, "restart", "2s", func(d driveSite) string {
 			ctx := d.t.Context()
 			d.must(d.pools[d.B].SetSpeed(drive.Speed{WriteRate: 600_000}))
 			want := d.fillDisk(6)
@@ -169,7 +168,7 @@ func TestSecondPowerCut(t *testing.T) {
 func TestDiscardFreesSpace(t *testing.T) {
 	const written, kept, notFreed = 33, 1, "has got back only"
 	for _, level := range []string{"restart", "resume"} {
-		regressOnDrives(t, level, notFreed, level, "2s", func(d driveSite) string {
+		runOnDrives(t, level, level, "2s", func(d driveSite) string {
 			ctx := d.t.Context()
 			want := d.fillDisk(written)
 			clear(want[kept<<20:])
@@ -214,7 +213,7 @@ func TestDiscardFreesSpace(t *testing.T) {
 
 // TestMigrationAfterDiscard migrates a guest while the peer is still freeing the space of its discards.
 func TestMigrationAfterDiscard(t *testing.T) {
-	runFaults(t, currentBinary, unprepared, onDrives("resume", "", "restart", "6s", func(d driveSite) string {
+	runFaults(t, unprepared, onDrives("resume", "restart", "6s", func(d driveSite) string {
 		if out := d.mustVmctl(d.A, "vm", "set", lab.GuestName, "--protection", "resume"); !strings.Contains(out, "until its memory has been copied") {
 			return "the change of level warns of nothing: " + out
 		}
@@ -237,7 +236,7 @@ func TestMigrationAfterDiscard(t *testing.T) {
 // TestSilentGuestIsAnnounced boots a guest that sends nothing by itself on the peer. Its client knows its MAC address
 // and sends no ARP broadcast, so only an announcement tells the bridges where the guest is.
 func TestSilentGuestIsAnnounced(t *testing.T) {
-	regressOnDrives(t, "restart", "the guest does not answer", "restart", "2s", func(d driveSite) string {
+	runOnDrives(t, "restart", "restart", "2s", func(d driveSite) string {
 		d.mustRun("ping -c 1 -W 1 10.77.0.99 >/dev/null; echo") // from its ARP request, the peer's bridge learns that the guest is elsewhere
 		d.must(exec.Command("ip", "-netns", d.SwitchNetNamespace(), "neigh", "change", lab.GuestAddr, "dev", "sw0", "nud", "permanent").Run())
 		d.must(lab.PowerCutAtOnce(d.t.Context(), d.A))
@@ -248,8 +247,8 @@ func TestSilentGuestIsAnnounced(t *testing.T) {
 // TestHungDiscard lets the owner's pool hang in a discard, which the agent carries out for QEMU. The guest has no other
 // request in flight, and must fail over all the same.
 func TestHungDiscard(t *testing.T) {
-	runFaults(t, currentBinary, func(s *site) { s.must(s.A.WriteAgentConfig("disk-timeout: 5s\n")) },
-		onDrives("restart", "", "restart", "6s", func(d driveSite) string {
+	runFaults(t, func(s *site) { s.must(s.A.WriteAgentConfig("disk-timeout: 5s\n")) },
+		onDrives("restart", "restart", "6s", func(d driveSite) string {
 			d.fillDisk(4)
 			pool := d.pools[d.A].MountPoint()
 			d.must(exec.Command("fsfreeze", "--freeze", pool).Run())
@@ -280,5 +279,5 @@ func (d driveSite) freeMiB(h *lab.Host) int64 {
 // TestOnlyThePeerReturns cuts the power of the whole site. The guest boots on the peer with every
 // write that it has flushed.
 func TestOnlyThePeerReturns(t *testing.T) {
-	compareWithRelease(t, lab.ThirdRelease, unprepared, onDrives("restart, at once", staysDown, "restart", "2s", outage(0)))
+	runFaults(t, unprepared, onDrives("restart, at once", "restart", "2s", outage(0)))
 }

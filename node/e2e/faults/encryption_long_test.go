@@ -70,7 +70,7 @@ func (v vault) awaitOutput(h *lab.Host, want string, args ...string) {
 }
 
 func TestLockedDirectoriesAreAwaited(t *testing.T) {
-	runFaults(t, currentBinary, func(s *site) {
+	runFaults(t, func(s *site) {
 		v, ctx, pool := s.newVault(), t.Context(), filepath.Join(s.Dir, "pool")
 		v.encrypt("state", s.A.StateDir())
 		v.encrypt("witness", s.Witness.Dir())
@@ -121,7 +121,7 @@ func TestLockedDirectoriesAreAwaited(t *testing.T) {
 }
 
 func TestSiteBootsWithAllPoolsLocked(t *testing.T) {
-	runFaults(t, currentBinary, func(s *site) {
+	runFaults(t, func(s *site) {
 		v, ctx := s.newVault(), t.Context()
 		s.must(s.FormCluster(ctx))
 		for _, h := range s.Nodes() {
@@ -151,7 +151,7 @@ func TestSiteBootsWithAllPoolsLocked(t *testing.T) {
 }
 
 func TestUnmountedStateDirectoryIsAwaited(t *testing.T) {
-	runFaults(t, currentBinary, func(s *site) {
+	runFaults(t, func(s *site) {
 		v, point := vault{site: s}, filepath.Join(s.dir, "point")
 		v.sh("mkdir -p point volume/state $(dirname %[1]s); ln -s point/state link; touch config; echo 'none %s none noauto' >fstab", s.A.APISocket(), point)
 		for _, test := range []struct{ prelude, reason string }{
@@ -174,7 +174,7 @@ func TestUnmountedStateDirectoryIsAwaited(t *testing.T) {
 
 // TestNothingIsWrittenOutsideTheDirectories traces every file that an agent and its children open for writing.
 func TestNothingIsWrittenOutsideTheDirectories(t *testing.T) {
-	runFaults(t, currentBinary, func(s *site) {
+	runFaults(t, func(s *site) {
 		const secret = "hunter2-hunter2-hunter2"
 		v, ctx := vault{site: s}, t.Context()
 		traced := s.writeFile("traced", fmt.Sprintf("#!/bin/sh\nulimit -c $(ulimit -Hc)\n"+

@@ -25,7 +25,7 @@ func TestDestinationDiesAtCommitment(t *testing.T) {
 		"cold":      {"restart", []string{"--mode", "stop"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runFaults(t, currentBinary, formWithLease("3s"), []fault{{name: test.level, reproduce: func(s *site) string {
+			runFaults(t, formWithLease("3s"), []fault{{name: test.level, reproduce: func(s *site) string {
 				g := startTallyGuest(s, s.A, "db", test.level)
 				defer task.Start(s.t.Context(), func(ctx context.Context) {
 					_, _ = s.A.RunVmctl(ctx, append([]string{"migrate", g.guest}, test.args...)...) // its outcome depends on the moment of the cut
@@ -43,7 +43,7 @@ func TestDestinationDiesAtCommitment(t *testing.T) {
 
 // TestOfflineMigrationKeepsFailover checks that the replica of a stopped guest stays eligible while the guest moves to and fro.
 func TestOfflineMigrationKeepsFailover(t *testing.T) {
-	runFaults(t, currentBinary, formWithLease("4s"), []fault{{name: "restart", reproduce: func(s *site) string {
+	runFaults(t, formWithLease("4s"), []fault{{name: "restart", reproduce: func(s *site) string {
 		g := startTallyGuest(s, s.A, "db", "restart")
 		return g.staysEligible("offline migration", func() {
 			g.mustRun(s.A, "vm", "kill", g.guest)
@@ -59,7 +59,7 @@ func TestOfflineMigrationKeepsFailover(t *testing.T) {
 func TestDestinationOfStoppedGuestDies(t *testing.T) {
 	for _, level := range []string{"restart", "none"} {
 		t.Run(level, func(t *testing.T) {
-			runFaults(t, currentBinary, formWithLease("3s"), []fault{{name: level, reproduce: func(s *site) string {
+			runFaults(t, formWithLease("3s"), []fault{{name: level, reproduce: func(s *site) string {
 				g := startTallyGuest(s, s.A, "db", level)
 				g.mustRun(s.A, "vm", "kill", g.guest)
 				defer task.Start(s.t.Context(), func(ctx context.Context) {

@@ -3,8 +3,6 @@
 package faults
 
 import (
-	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -12,7 +10,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -53,8 +50,8 @@ func (s *site) reboot(h *lab.Host, whileDown func()) {
 // TestStandaloneHost checks that guests on a host without a peer start again after an external
 // signal or a reboot, and can be registered again after the database is lost.
 func TestStandaloneHost(t *testing.T) {
-	regressFirstRelease(t, startStandalone, []fault{
-		{"a signal from outside ends a guest for good", "on request", func(s *site) string {
+	runFaults(t, startStandalone, []fault{
+		{"a signal from outside ends a guest for good", func(s *site) string {
 			s.startSmallGuest(s.A, "signalled")
 			v, err := s.A.API().VM(s.t.Context(), "signalled")
 			s.must(err)
@@ -67,12 +64,12 @@ func TestStandaloneHost(t *testing.T) {
 			}))
 			return s.eventually(defaultTimeout, s.checkRunning(s.A, "signalled"))
 		}},
-		{"autostart does nothing", "is stopped", func(s *site) string {
+		{"autostart does nothing", func(s *site) string {
 			expectSuccess("vm", "create", "first", "--memory", "32M", "--autostart")(s)
 			s.reboot(s.A, func() {})
 			return s.eventually(defaultTimeout, s.checkRunning(s.A, "first"))
 		}},
-		{"a disk that comes late costs the guest its start", "is stopped", func(s *site) string {
+		{"a disk that comes late costs the guest its start", func(s *site) string {
 			disk := filepath.Join(s.dir, "late.raw")
 			s.must(os.WriteFile(disk, make([]byte, 1<<20), 0o600))
 			s.startSmallGuest(s.A, "late", "--disk", "path="+disk+",format=raw", "--attempts", "1")
@@ -81,7 +78,7 @@ func TestStandaloneHost(t *testing.T) {
 			s.must(os.Rename(disk+".away", disk))
 			return s.eventually(defaultTimeout, s.checkRunning(s.A, "late"))
 		}},
-		{"a bridge that comes late costs the guest its start", "is stopped", func(s *site) string {
+		{"a bridge that comes late costs the guest its start", func(s *site) string {
 			bridge := func(verb string, more ...string) {
 				args := append([]string{"-n", s.A.NetNamespace(), "link", verb, "late0"}, more...)
 				if out, err := exec.CommandContext(s.t.Context(), "ip", args...).CombinedOutput(); err != nil {
@@ -95,7 +92,7 @@ func TestStandaloneHost(t *testing.T) {
 			bridge("add", "type", "bridge")
 			return s.eventually(defaultTimeout, s.checkRunning(s.A, "bridged"))
 		}},
-		{"files of guests that the database has lost are not told of", "no alarm", func(s *site) string {
+		{"files of guests that the database has lost are not told of", func(s *site) string {
 			expectSuccess("vm", "create", "lost", "--memory", "32M", "--disk", "1M")(s)
 			s.restartAgent(s.A, func() { s.must(os.Remove(filepath.Join(s.A.StateDir(), "vmctl.db"))) })
 			if problem := s.eventually(defaultTimeout, func() string {
@@ -115,16 +112,6 @@ func TestStandaloneHost(t *testing.T) {
 	})
 }
 
-// releasedPackage builds the first release's Debian package once and returns its path. The path is
-// empty if there is no Git history to build from.
-var releasedPackage = sync.OnceValues(func() (string, error) {
-	root, err := filepath.Abs("../../..")
-	if err != nil {
-		return "", err
-	}
-	return lab.FirstRelease.BuildDeb(context.Background(), root)
-})
-
 // formWithSystemdHost forms a cluster in which host a is a Debian container with systemd. Host a
 // starts with the released package, as a user's host would, and is upgraded later.
 func formWithSystemdHost(s *site) {
@@ -133,16 +120,13 @@ func formWithSystemdHost(s *site) {
 	s.must(err)
 	tree, err := container.BuildQEMUHostRootFS(ctx, filepath.Join(root, ".cache", "systemd"), container.Debian12)
 	s.must(err)
-	first, err := releasedPackage()
+	released, err := lab.LatestRelease.BuildDeb(ctx, root)
 	s.must(err)
-	s.upgradePackage = first
-	if s.VmctlPath == currentBinary {
-		built, err := packages.Build(ctx, packages.BuildOptions{ModuleRoot: root, Version: "0.2.0", OutputDir: s.dir})
-		s.must(err)
-		s.upgradePackage = built.Deb
-	}
+	built, err := packages.Build(ctx, packages.BuildOptions{ModuleRoot: root, Version: "0.6.0", OutputDir: s.dir})
+	s.must(err)
+	s.upgradePackage = built.Deb
 	s.debian = &container.Host{Host: s.A, RootFS: tree}
-	s.must(s.debian.BootAndInstallVmctl(ctx, cmp.Or(first, s.upgradePackage)))
+	s.must(s.debian.BootAndInstallVmctl(ctx, released))
 
 	s.must(s.B.PowerOn(ctx))
 	s.debianShell("vmctl cluster init lab")
@@ -211,8 +195,8 @@ func (s *site) expectGuestSurvives(guest string, act func(unit string)) string {
 
 // TestSystemd checks that needrestart, `systemctl isolate` and systemd-oomd do not kill guests.
 func TestSystemd(t *testing.T) {
-	regressFirstRelease(t, formWithSystemdHost, []fault{
-		{"needrestart ends a protected guest after an upgrade", "on request", func(s *site) string {
+	runFaults(t, formWithSystemdHost, []fault{
+		{"needrestart ends a protected guest after an upgrade", func(s *site) string {
 			return s.expectGuestSurvives("upgraded", func(unit string) {
 				out, err := s.debian.InstallPackage(s.t.Context(), s.upgradePackage)
 				s.must(err)
@@ -222,15 +206,12 @@ func TestSystemd(t *testing.T) {
 				}
 			})
 		}},
-		{"another target ends a protected guest", "on request", func(s *site) string {
+		{"another target ends a protected guest", func(s *site) string {
 			return s.expectGuestSurvives("isolated", func(string) { s.debianShell("systemctl isolate multi-user.target") })
 		}},
-		{"systemd-oomd may choose a guest", "none", func(s *site) string {
+		{"systemd-oomd may choose a guest", func(s *site) string {
 			v, err := s.A.API().VM(s.t.Context(), "isolated")
 			s.must(err)
-			if s.isRelease() {
-				s.debianShell("vmctl vm start isolated")
-			}
 			out := strings.TrimSpace(s.debianShell("systemctl show --property ManagedOOMPreference --value vmctl-guest-%s", v.UUID[:8]))
 			if out != "omit" {
 				return out
@@ -245,7 +226,7 @@ func TestSystemd(t *testing.T) {
 
 // TestUserNetworkingIsTiedToTheLease looks at the cgroup of a guest's systemd unit.
 func TestUserNetworkingIsTiedToTheLease(t *testing.T) {
-	runFaults(t, currentBinary, formWithSystemdHost, []fault{{name: "in a unit", reproduce: func(s *site) string {
+	runFaults(t, formWithSystemdHost, []fault{{name: "in a unit", reproduce: func(s *site) string {
 		_, err := s.debian.InstallPackage(s.t.Context(), s.upgradePackage)
 		s.must(err)
 		s.debianShell("vmctl vm create web --memory 32M --nic user,forward=tcp:127.0.0.1:8080:80 --start")
@@ -316,9 +297,7 @@ func expectStateLoads(guest string, flags ...string) func(*site) string {
 			}
 			return err
 		}))
-		// The current version reports a refused state with the first text, and the released vmctl
-		// with the second.
-		refused := strings.Contains(result, "cannot load the state") || strings.Contains(result, "it loads: false")
+		refused := strings.Contains(result, "cannot load the state")
 		if strings.HasPrefix(result, "state-tried") && !refused {
 			return ""
 		}
@@ -331,13 +310,13 @@ func TestNewerQEMU(t *testing.T) {
 	if os.Getenv("VMCTL_NEWER_QEMU") == "" {
 		t.Fatal("VMCTL_NEWER_QEMU does not name a second QEMU")
 	}
-	regressFirstRelease(t, func(s *site) {
+	runFaults(t, func(s *site) {
 		s.must(s.FormCluster(s.t.Context()))
 		s.useNewerQEMU(s.B)
 	}, []fault{
-		{"a state is refused for what no guest sees", "would not load", expectStateLoads("one", "--cpus", "2")},
-		{"a guest with two cards is refused", "slirp", expectStateLoads("two", "--nic", "bridge=br0", "--nic", "bridge=br0")},
-		{"a resumed guest that reboots has no screen", "nobody has drawn on it: 640x480", func(s *site) string {
+		{"a state is refused for what no guest sees", expectStateLoads("one", "--cpus", "2")},
+		{"a guest with two cards is refused", expectStateLoads("two", "--nic", "bridge=br0", "--nic", "bridge=br0")},
+		{"a resumed guest that reboots has no screen", func(s *site) string {
 			s.useNewerQEMU(s.A)
 			s.startSmallGuest(s.B, "seen", "--display", "vnc", "--protection", "resume")
 			s.awaitProtected(s.B, "seen")

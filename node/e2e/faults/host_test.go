@@ -14,15 +14,10 @@ import (
 const defaultTimeout = 40 * time.Second
 
 // eventually polls check until it returns "" or the timeout expires, and returns the last result.
-// On a released vmctl, the symptom of the bug under test is permanent, so polling ends early if
-// that symptom shows after a sixth of the timeout. Any other problem may be transient and gets the
-// full timeout.
 func (s *site) eventually(timeout time.Duration, check func() string) (problem string) {
-	began := time.Now()
 	_ = lab.Eventually(s.t.Context(), timeout, func() error {
 		problem = check()
-		symptomSeen := s.isRelease() && strings.Contains(problem, s.symptom) && time.Since(began) >= timeout/6
-		if problem != "" && !symptomSeen {
+		if problem != "" {
 			return fmt.Errorf("%s", problem)
 		}
 		return nil
@@ -84,8 +79,8 @@ func TestQEMUVariants(t *testing.T) {
 			return expectSuccess("vm", "create", name, "--memory", "32M", "--nic", "bridge=br0", "--start")(s)
 		}
 	}
-	regressFirstRelease(t, startStandalone, []fault{
-		{"no guest starts on RHEL", "unsupported machine type", with(rhelQEMUScript)},
-		{"no guest starts with a QEMU to come", "invalid option", with(futureQEMUScript)},
+	runFaults(t, startStandalone, []fault{
+		{"no guest starts on RHEL", with(rhelQEMUScript)},
+		{"no guest starts with a QEMU to come", with(futureQEMUScript)},
 	})
 }

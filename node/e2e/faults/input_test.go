@@ -28,7 +28,7 @@ func startStandalone(s *site) { s.must(s.A.PowerOn(s.t.Context())) }
 // say what kind of file it is. The shell command creates that file, called name, and may use the
 // raw image disk.raw.
 func badImageFault(kind, name, command string) fault {
-	return fault{"an image that is " + kind, "it is done", func(s *site) string {
+	return fault{"an image that is " + kind, func(s *site) string {
 		cmd := exec.CommandContext(s.t.Context(), "sh", "-ec", "[ -e disk.raw ] || qemu-img create -q -f raw disk.raw 4M; "+command)
 		cmd.Dir = s.dir
 		if out, err := cmd.CombinedOutput(); err != nil {
@@ -59,7 +59,7 @@ func expectSpecResult(text, wantError string) func(*site) string {
 // TestCreateInput checks that `vmctl vm create` accepts or clearly rejects common mistakes in
 // images, spec files and flags.
 func TestCreateInput(t *testing.T) {
-	regressFirstRelease(t, startStandalone, []fault{
+	runFaults(t, startStandalone, []fault{
 		badImageFault("compressed with gzip", "disk.raw.gz", "gzip -k disk.raw"),
 		badImageFault("compressed with xz", "disk.raw.xz", `printf '\375\067zXZ\000\000 and more' >disk.raw.xz`),
 		badImageFault("compressed with zstd", "disk.raw.zst", `printf '\050\265\057\375 and more' >disk.raw.zst`),
@@ -71,29 +71,29 @@ func TestCreateInput(t *testing.T) {
 			"qemu-img create -q -f qcow2 whole.qcow2 64M; qemu-io -c 'write 0 4M' whole.qcow2; head -c 2M whole.qcow2 >cut.qcow2"),
 		badImageFault("a VHD of fixed size", "disk.vhd", "qemu-img convert -O vpc -o subformat=fixed,force_size=on disk.raw disk.vhd"),
 
-		{"a number in quotes", "a whole number is wanted", expectSpecResult(`{name: quoted, memory: 32M, cpus: "2"}`, "")},
-		{"a time with a unit", "a number is wanted", expectSpecResult("{name: timed, memory: 32M, restart: {window_seconds: 7d}}", "")},
-		{"a switch in quotes", "true or false is wanted", expectSpecResult(`{name: switched, memory: 32M, autostart: "true"}`, "")},
-		{"cpu for cpus", "it is done", expectSpecResult("{name: model, memory: 32M, cpu: 2}", "the number of CPUs is cpus")},
-		{"disk for disks", `unknown field "disk"`, expectSpecResult("{name: disk, memory: 32M, disk: [{size: 1M}]}", `did you mean "disks"`)},
-		{"priority outside recovery", `unknown field "priority"`, expectSpecResult("{name: prior, memory: 32M, priority: 3}", "recovery: {priority")},
-		{"a blank before the first word of a spec", "did not find expected", expectSpecResult(" name: blank\nmemory: 32M\n", "indent top-level keys equally")},
-		{"a disk without its format", `format ""`, expectSpecResult("{name: form, memory: 32M, disks: [{path: /srv/disk}]}", "say the format of /srv/disk")},
+		{"a number in quotes", expectSpecResult(`{name: quoted, memory: 32M, cpus: "2"}`, "")},
+		{"a time with a unit", expectSpecResult("{name: timed, memory: 32M, restart: {window_seconds: 7d}}", "")},
+		{"a switch in quotes", expectSpecResult(`{name: switched, memory: 32M, autostart: "true"}`, "")},
+		{"cpu for cpus", expectSpecResult("{name: model, memory: 32M, cpu: 2}", "the number of CPUs is cpus")},
+		{"disk for disks", expectSpecResult("{name: disk, memory: 32M, disk: [{size: 1M}]}", `did you mean "disks"`)},
+		{"priority outside recovery", expectSpecResult("{name: prior, memory: 32M, priority: 3}", "recovery: {priority")},
+		{"a blank before the first word of a spec", expectSpecResult(" name: blank\nmemory: 32M\n", "indent top-level keys equally")},
+		{"a disk without its format", expectSpecResult("{name: form, memory: 32M, disks: [{path: /srv/disk}]}", "say the format of /srv/disk")},
 
-		{"a spec that was shown", "bad spec", func(s *site) string {
+		{"a spec that was shown", func(s *site) string {
 			expectSuccess("vm", "create", "shown", "--memory", "32M", "--disk", "1M", "--nic", "user")(s)
 			shown, _ := s.vmctl(s.A, "vm", "show", "shown")
 			expectSuccess("vm", "rm", "shown")(s)
 			return expectSpecResult(shown, "")(s)
 		}},
-		{"one MAC address for two guests", "it is done", func(s *site) string {
+		{"one MAC address for two guests", func(s *site) string {
 			const nic = "bridge=br0,mac=52:54:00:12:34:56"
 			expectSuccess("vm", "create", "first", "--memory", "32M", "--nic", nic)(s)
 			return expectOutput("guest first on node a has too", "vm", "create", "second", "--memory", "32M", "--nic", nic)(s)
 		}},
-		{"a disk larger than the room", "it is done", expectOutput("free", "vm", "create", "large", "--memory", "32M", "--disk", "15T")},
-		{"a CPU model that QEMU lacks", "it is done", expectOutput("does not have it", "vm", "create", "turin", "--memory", "32M", "--cpu", "EPYC-Turin")},
-		{"an image that is gone when a guest is changed", "no such file", func(s *site) string {
+		{"a disk larger than the room", expectOutput("free", "vm", "create", "large", "--memory", "32M", "--disk", "15T")},
+		{"a CPU model that QEMU lacks", expectOutput("does not have it", "vm", "create", "turin", "--memory", "32M", "--cpu", "EPYC-Turin")},
+		{"an image that is gone when a guest is changed", func(s *site) string {
 			path := filepath.Join(s.dir, "gone.raw")
 			s.must(exec.CommandContext(s.t.Context(), "qemu-img", "create", "-q", path, "1M").Run())
 			expectSuccess("vm", "create", "old", "--memory", "32M", "--disk", "image="+path)(s)
@@ -143,15 +143,13 @@ func expectConfigResult(text, wantError string, applied func(api.Node) bool) fun
 // config file.
 func TestConfigFileInput(t *testing.T) {
 	anyNode := func(api.Node) bool { return true }
-	regressFirstRelease(t, startStandalone, []fault{
-		{"a blank before the first word", "not taken",
-			expectConfigResult(" kept-copies: 3\nguest-memory: 2G\n", "indent top-level keys equally",
-				func(n api.Node) bool { return n.MemoryBytes == 2<<30 })},
-		{"seconds without a unit", "cannot unmarshal", expectConfigResult("shutdown-timeout: 120\n", "", anyNode)},
-		{"days", "cannot unmarshal", expectConfigResult("kept-for: 7d\n", "", anyNode)},
-		{"a switch that is a flag, too", `unknown word "verbose"`, expectConfigResult("verbose: true\n", "", anyNode)},
-		{"memory without a unit", "not taken",
-			expectConfigResult("guest-memory: 6144\n", "give a unit", func(n api.Node) bool { return n.MemoryBytes == 6<<30 })},
+	runFaults(t, startStandalone, []fault{
+		{"a blank before the first word", expectConfigResult(" kept-copies: 3\nguest-memory: 2G\n", "indent top-level keys equally",
+			func(n api.Node) bool { return n.MemoryBytes == 2<<30 })},
+		{"seconds without a unit", expectConfigResult("shutdown-timeout: 120\n", "", anyNode)},
+		{"days", expectConfigResult("kept-for: 7d\n", "", anyNode)},
+		{"a switch that is a flag, too", expectConfigResult("verbose: true\n", "", anyNode)},
+		{"memory without a unit", expectConfigResult("guest-memory: 6144\n", "give a unit", func(n api.Node) bool { return n.MemoryBytes == 6<<30 })},
 	})
 }
 
@@ -205,7 +203,7 @@ func TestUntrustedImages(t *testing.T) {
 			return expectOutput(fill(want), strings.Fields(fill(line))...)(s)
 		}
 	}
-	regress(t, func(s *site) {
+	runFaults(t, func(s *site) {
 		startStandalone(s)
 		url = s.serveFiles()
 		s.shellInDir(`printf PRIVATE >private; truncate -s 1M private; chmod a+r private
@@ -226,28 +224,28 @@ func TestUntrustedImages(t *testing.T) {
 			s.t.Fatalf("the CD was not copied verbatim: %v", err)
 		}
 	}, []fault{
-		{"a backing file by --image", "it is done", run(refusal, "vm create a --memory 32M --image URL/a.qcow2")},
-		{"an extent by --disk", "it is done", run(refusal, "vm create b --memory 32M --disk image=URL/a.vmdk")},
-		{"a compressed download", "it is done", run(refusal, "vm create c --memory 32M --image URL/a.qcow2.gz")},
-		{"a spec file", "it is done", run(refusal, "vm create -f DIR/spec")},
-		{"import with --disk-dir", "it is done", run(refusal, "import URL/a.qcow2 --name d --memory 32M --disk-dir DIR")},
-		{"the image cache", "it is done", func(s *site) string {
+		{"a backing file by --image", run(refusal, "vm create a --memory 32M --image URL/a.qcow2")},
+		{"an extent by --disk", run(refusal, "vm create b --memory 32M --disk image=URL/a.vmdk")},
+		{"a compressed download", run(refusal, "vm create c --memory 32M --image URL/a.qcow2.gz")},
+		{"a spec file", run(refusal, "vm create -f DIR/spec")},
+		{"import with --disk-dir", run(refusal, "import URL/a.qcow2 --name d --memory 32M --disk-dir DIR")},
+		{"the image cache", func(s *site) string {
 			images, err := s.A.API().Images(s.t.Context())
 			s.must(err)
 			return run(refusal, "vm disk add old image="+images[0].Path)(s) + run(refusal, "vm disk add old format=qcow2,path="+images[0].Path)(s)
 		}},
-		{"disk add from a URL", "not an absolute path", func(s *site) string {
+		{"disk add from a URL", func(s *site) string {
 			return run(refusal, "vm disk add old image=URL/a.vmdk")(s) + run("disk plain", "vm disk add old name=plain,image=URL/plain.qcow2")(s)
 		}},
-		{"a local backing file is named", "it is done", func(s *site) string {
+		{"a local backing file is named", func(s *site) string {
 			problem := run("DIR/private", "vm create e --memory 32M --image DIR/a.qcow2")(s)
 			if !bytes.HasPrefix(s.firstDisk("e"), []byte("PRIVATE")) {
 				return "the disk lacks the data of its backing file"
 			}
 			return problem
 		}},
-		{"a local extent is named", "it is done", run("DIR/private", "vm disk add old image=DIR/a.vmdk")},
-		{"the backing file of path= is named", "it is done", run("DIR/private", "vm create f --memory 32M --disk format=qcow2,path=DIR/local.qcow2")},
+		{"a local extent is named", run("DIR/private", "vm disk add old image=DIR/a.vmdk")},
+		{"the backing file of path= is named", run("DIR/private", "vm create f --memory 32M --disk format=qcow2,path=DIR/local.qcow2")},
 	})
 }
 
@@ -264,24 +262,23 @@ func TestImportDialects(t *testing.T) {
 	}
 	vApp := "<Envelope><VirtualSystemCollection>" + system("web") +
 		"<VirtualSystemCollection>" + system("db") + "</VirtualSystemCollection></VirtualSystemCollection></Envelope>"
-	regress(t, func(s *site) {
+	runFaults(t, func(s *site) {
 		startStandalone(s)
 		s.shellInDir(`qemu-img create -q -f vmdk Büro.vmdk 1M; truncate -s 1M 1.raw; truncate -s 2M 2.raw
 			qemu-img create -q -f vdi base.vdi 2M; qemu-io -c 'write -P 65 0 2M' base.vdi
 			qemu-img create -q -f vdi now.vdi 2M; qemu-io -c 'write -P 66 1M 1M' now.vdi; printf '\4' | dd of=now.vdi bs=1 seek=76 conv=notrunc status=none`)
 	}, []fault{
-		{"a nested vApp", "it is done", imports(`"web", "db"`, "a.ovf", vApp, "--dry-run")},
-		{"one guest of a vApp", "guest", imports("db imported from", "a.ovf", vApp, "--guest", "db")},
-		{"a code page", "not there",
-			imports("Büro.vmdk", "a.vmx", ".encoding = \"windows-1252\"\nconfig.version = \"8\"\nscsi0:0.fileName = \"B\xfcro.vmdk\"\n", "--dry-run")},
-		{"Windows under libvirt", "it is done", func(s *site) string {
+		{"a nested vApp", imports(`"web", "db"`, "a.ovf", vApp, "--dry-run")},
+		{"one guest of a vApp", imports("db imported from", "a.ovf", vApp, "--guest", "db")},
+		{"a code page", imports("Büro.vmdk", "a.vmx", ".encoding = \"windows-1252\"\nconfig.version = \"8\"\nscsi0:0.fileName = \"B\xfcro.vmdk\"\n", "--dry-run")},
+		{"Windows under libvirt", func(s *site) string {
 			return imports("assumed to be Windows", "a.xml",
 				`<domain><name>office</name><features><hyperv/></features>`+
 					`<devices><interface><model type="e1000e"/></interface></devices></domain>`)(s) +
 				expectOutput(`"e1000e"`, "vm", "show", "office", "--output", "json")(s) +
 				expectOutput(`"windows"`, "vm", "show", "office", "--output", "json")(s)
 		}},
-		{"merged buses", "not the first", func(s *site) string {
+		{"merged buses", func(s *site) string {
 			problem := imports("was on scsi1, and is virtio disk 2", "a.conf",
 				"name: files\nboot: order=virtio0\nscsi1: local:2.raw\nvirtio0: local:1.raw\n")(s)
 			if len(s.firstDisk("files")) != 1<<20 {
@@ -289,7 +286,7 @@ func TestImportDialects(t *testing.T) {
 			}
 			return problem
 		}},
-		{"a .vbox with a snapshot", "remove the guest's snapshots", func(s *site) string {
+		{"a .vbox with a snapshot", func(s *site) string {
 			problem := imports("the current state is imported", "a.vbox",
 				`<VirtualBox><Machine name="box"><MediaRegistry><HardDisks>`+
 					`<HardDisk uuid="0" location="base.vdi"><HardDisk uuid="1" location="now.vdi"/></HardDisk></HardDisks></MediaRegistry>

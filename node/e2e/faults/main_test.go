@@ -20,9 +20,6 @@ import (
 // currentBinary is the path of the vmctl binary built from this tree.
 var currentBinary string
 
-// withReleases makes the cases run against released versions too. The build tag "long" sets it.
-var withReleases bool
-
 func TestMain(m *testing.M) {
 	code, err := buildAndRun(m)
 	if err != nil {
@@ -53,59 +50,26 @@ func buildAndRun(m *testing.M) (int, error) {
 	return m.Run(), nil
 }
 
-// fault is one test case, usually a bug of a released version.
+// fault is one test case.
 type fault struct {
 	name      string
-	symptom   string             // substring of the problem that the release must show
 	reproduce func(*site) string // returns the observed problem, or "" if there is none
 }
 
-// site is the test fixture: a lab whose hosts run either the current version or a release.
-//
-// By convention, helpers that check something return a description of the problem, or "" on
-// success. They do not fail the test, because a release is expected to show the problem.
+// site is the test fixture. By convention, helpers that check something return a description of the problem, or "" on
+// success, so that they can be polled.
 type site struct {
 	*lab.Lab
 	t              *testing.T      // the running case
-	symptom        string          // symptom of the running case
 	dir            string          // scratch directory
 	debian         *container.Host // host a, if it is a systemd container with the vmctl package
 	upgradePackage string          // path of the package to upgrade that host to
 }
 
-// regressFirstRelease is like regress, but reproduces bugs of vmctl's first release instead of the
-// second.
-func regressFirstRelease(t *testing.T, prepare func(*site), faults []fault) {
-	t.Helper()
-	compareWithRelease(t, lab.FirstRelease, prepare, faults)
-}
-
-// regress reproduces bugs of release 0.2.0, in order, in one lab that prepare has set up. The
-// current version must not show them. With the build tag "long", the release also runs, in a second
-// lab, and must show each symptom.
-func regress(t *testing.T, prepare func(*site), faults []fault) {
-	t.Helper()
-	compareWithRelease(t, lab.SecondRelease, prepare, faults)
-}
-
-func compareWithRelease(t *testing.T, release lab.ReleaseCommit, prepare func(*site), faults []fault) {
-	t.Helper()
-	t.Run("today", func(t *testing.T) { runFaults(t, currentBinary, prepare, faults) })
-	if !withReleases {
-		return
-	}
-	t.Run("released", func(t *testing.T) {
-		program, err := release.BuildVmctl(t.Context(), "../../..")
-		if err != nil {
-			t.Fatal(err)
-		}
-		runFaults(t, program, prepare, faults)
-	})
-}
-
-func runFaults(t *testing.T, program string, prepare func(*site), faults []fault) {
+// runFaults runs the cases in order, in one lab that prepare has set up.
+func runFaults(t *testing.T, prepare func(*site), faults []fault) {
 	needtest.Lab(t)
-	l, err := lab.New(t.Context(), program, t.Logf)
+	l, err := lab.New(t.Context(), currentBinary, t.Logf)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -118,19 +82,27 @@ func runFaults(t *testing.T, program string, prepare func(*site), faults []fault
 	prepare(s)
 	for _, f := range faults {
 		t.Run(f.name, func(t *testing.T) {
-			s.t, s.symptom = t, f.symptom
-			switch problem := f.reproduce(s); {
-			case !s.isRelease() && problem != "":
+			s.t = t
+			problem := f.reproduce(s)
+			if problem != "" {
 				t.Error(problem)
-			case s.isRelease() && (problem == "" || !strings.Contains(problem, f.symptom)):
-				t.Errorf("want the released version to show %q, got %q", f.symptom, problem)
 			}
 		})
 	}
 }
 
-// isRelease reports whether the hosts run a release rather than the current version.
-func (s *site) isRelease() bool { return s.VmctlPath != currentBinary }
+// buildLatestRelease returns the path of the latest release's program.
+func buildLatestRelease(t *testing.T) string {
+	t.Helper()
+	needtest.Lab(t)
+	needtest.Commit(t, string(lab.LatestRelease))
+
+	program, err := lab.LatestRelease.BuildVmctl(t.Context(), "../../..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return program
+}
 
 func (s *site) must(err error) {
 	s.t.Helper()
@@ -165,7 +137,7 @@ func expectSuccess(args ...string) func(*site) string {
 
 // expectOutput returns a check that the command's output on host a contains want, whatever the exit
 // code. If the command succeeds without printing want, the check returns a description that starts
-// with "it is done". Many test cases use that text as their fault.symptom.
+// with "it is done".
 func expectOutput(want string, args ...string) func(*site) string {
 	return func(s *site) string {
 		switch out, code := s.vmctl(s.A, args...); {

@@ -11,13 +11,11 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
 	"vmctl/node/task"
 	"vmctl/packaging/lab"
-	"vmctl/store/needtest"
 )
 
 // awaitEvent returns "" once a host has recorded an event of the guest.
@@ -32,8 +30,8 @@ func (g tallyGuest) awaitEvent(h *lab.Host, kind string) string {
 
 // TestSourceOfUnprotectedGuestDies checks that the guest keeps every write, and that the source keeps its disks.
 func TestSourceOfUnprotectedGuestDies(t *testing.T) {
-	compareWithRelease(t, lab.ThirdRelease, formWithStallingQEMU, []fault{
-		{"the guest is rolled back, and the only disk with its writes is deleted", "acknowledged writes are lost", func(s *site) string {
+	runFaults(t, formWithStallingQEMU, []fault{
+		{"the guest is rolled back, and the only disk with its writes is deleted", func(s *site) string {
 			g := startTallyGuest(s, s.A, "db", "none")
 			g.duringRounds(g.cutSource)
 			problem := g.expectEveryWrite(s.B)
@@ -48,8 +46,8 @@ func TestSourceOfUnprotectedGuestDies(t *testing.T) {
 
 // TestSourceDiesBeforeFirstRound checks that a guest with protection restart fails over while its memory is first copied.
 func TestSourceDiesBeforeFirstRound(t *testing.T) {
-	compareWithRelease(t, lab.ThirdRelease, formWithStallingQEMU, []fault{
-		{"the guest stays down", "db is unknown", func(s *site) string {
+	runFaults(t, formWithStallingQEMU, []fault{
+		{"the guest stays down", func(s *site) string {
 			g := startTallyGuest(s, s.A, "db", "restart")
 			ram, err := os.OpenFile(filepath.Join(s.A.GuestRAMDir(), g.uuid+".ram"), os.O_WRONLY, 0)
 			s.must(err)
@@ -77,8 +75,8 @@ func TestSourceDiesBeforeFirstRound(t *testing.T) {
 // TestAbortedMigrationKeepsReplicaInSync checks that a guest with protection restart can fail over at every moment of
 // a migration that is canceled, and that it can be migrated afterwards.
 func TestAbortedMigrationKeepsReplicaInSync(t *testing.T) {
-	compareWithRelease(t, lab.ThirdRelease, formWithStallingQEMU, []fault{
-		{"the replica is outdated at the start and at the end", "was outdated", func(s *site) string {
+	runFaults(t, formWithStallingQEMU, []fault{
+		{"the replica is outdated at the start and at the end", func(s *site) string {
 			g, outdated := startTallyGuest(s, s.A, "db", "restart"), 0
 			stopWatching := task.Start(s.t.Context(), func(ctx context.Context) {
 				task.Every(ctx, time.Millisecond, func() {
@@ -106,26 +104,17 @@ func TestAbortedMigrationKeepsReplicaInSync(t *testing.T) {
 	})
 }
 
-// runMixedPair runs cases on a pair in which the host that older returns has lab.ThirdRelease.
-func runMixedPair(t *testing.T, older func(*site) *lab.Host, faults []fault) {
-	release, err := lab.ThirdRelease.BuildVmctl(t.Context(), "../../..")
-	if err != nil {
-		t.Fatal(err)
-	}
-	runFaults(t, currentBinary, func(s *site) { older(s).SetAgentBinary(release); formWithStallingQEMU(s) }, faults)
+// runMixedPair runs cases on a pair whose host b has the latest release.
+func runMixedPair(t *testing.T, faults []fault) {
+	release := buildLatestRelease(t)
+	runFaults(t, func(s *site) {
+		s.B.SetAgentBinary(release)
+		formWithStallingQEMU(s)
+	}, faults)
 }
 
 // TestMigrationWithTheLatestRelease migrates a guest of each level to the latest release and back.
 func TestMigrationWithTheLatestRelease(t *testing.T) {
-	needtest.Root(t)
-	needtest.QEMU(t)
-	needtest.Commit(t, string(lab.LatestRelease))
-
-	release, err := lab.LatestRelease.BuildVmctl(t.Context(), "../../..")
-	if err != nil {
-		t.Fatal(err)
-	}
-
 	var cases []fault
 	for _, level := range []string{"none", "restart", "resume"} {
 		cases = append(cases, fault{name: level, reproduce: func(s *site) string {
@@ -141,50 +130,5 @@ func TestMigrationWithTheLatestRelease(t *testing.T) {
 		}})
 	}
 
-	runFaults(t, currentBinary, func(s *site) {
-		s.B.SetAgentBinary(release)
-		formWithStallingQEMU(s)
-	}, cases)
-}
-
-// TestMigrationFromRelease checks that the destination keeps the promise although the source does not mark its rounds.
-func TestMigrationFromRelease(t *testing.T) {
-	runMixedPair(t, func(s *site) *lab.Host { return s.A }, []fault{
-		{name: "a switchover is resumed", reproduce: func(s *site) string {
-			g := startTallyGuest(s, s.A, "web", "none")
-			g.mustRun(s.A, "migrate", g.guest)
-			return cmp.Or(g.expectEveryWrite(s.B), g.awaitEvent(s.A, "copy-removed"))
-		}},
-		{name: "a round is not", reproduce: func(s *site) string {
-			g := startTallyGuest(s, s.A, "db", "restart")
-			g.duringRounds(g.cutSource)
-			return g.expectEveryWrite(s.B)
-		}},
-	})
-}
-
-// TestMigrationToRelease checks that a destination that would roll the guest back gets it only by a switchover.
-func TestMigrationToRelease(t *testing.T) {
-	runMixedPair(t, func(s *site) *lab.Host { return s.B }, []fault{
-		{name: "the source of an unprotected guest keeps its disks", reproduce: func(s *site) string {
-			g := startTallyGuest(s, s.A, "web", "none")
-			g.mustRun(s.A, "migrate", g.guest)
-			return cmp.Or(g.expectEveryWrite(s.B), g.awaitEvent(s.A, "disks-kept"))
-		}},
-		{name: "the guest waits for its source", reproduce: func(s *site) string {
-			g := startTallyGuest(s, s.A, "db", "restart")
-			problem := g.duringRounds(func() string {
-				defer g.cutSource()
-				if out, _ := s.vmctl(s.A, "status"); !strings.Contains(out, "older vmctl would lose acknowledged writes") {
-					return out
-				}
-				return ""
-			})
-			problem = cmp.Or(problem, g.awaitEvent(s.B, "not-taken-over"))
-			s.must(s.A.PowerOn(s.t.Context()))
-			s.awaitProtected(s.A, g.guest)
-			g.mustRun(s.A, "migrate", g.guest)
-			return cmp.Or(problem, g.expectEveryWrite(s.B))
-		}},
-	})
+	runMixedPair(t, cases)
 }

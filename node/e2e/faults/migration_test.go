@@ -157,8 +157,8 @@ func (g tallyGuest) expectBootPredicted() (problem string) {
 
 // TestSourceDiesDuringMigration checks that a migration does not lower the promise of protection restart.
 func TestSourceDiesDuringMigration(t *testing.T) {
-	compareWithRelease(t, lab.ThirdRelease, formWithStallingQEMU, []fault{
-		{"a guest with protection restart is rolled back", "acknowledged writes are lost", func(s *site) string {
+	runFaults(t, formWithStallingQEMU, []fault{
+		{"a guest with protection restart is rolled back", func(s *site) string {
 			g := startTallyGuest(s, s.A, "db", "restart")
 			prediction := g.duringRounds(func() string { return g.expectBootPredicted() + g.cutSource() })
 			return cmp.Or(g.expectEveryWrite(s.B), prediction)

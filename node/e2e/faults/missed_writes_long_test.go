@@ -120,7 +120,7 @@ func (u userDisk) expectCopiesEqual() (problem string) {
 // where the dirty bitmaps of other products have missed changes. Each case has its own guest. Most
 // guests write all over the disk, so that a later write rarely hides a missed one.
 func TestCopiesStayEqual(t *testing.T) {
-	runFaults(t, currentBinary, formWithLongLeases, []fault{
+	runFaults(t, formWithLongLeases, []fault{
 		{name: "online resize, power cut, offline resize and migration", reproduce: func(s *site) string {
 			u := startWritingGuest(s, "grown", dataBytes+64<<20) // the BIOS refuses writes beyond the size it saw at boot
 			defer u.remove()

@@ -69,12 +69,11 @@ func (u userDisk) startIfGivenUp(h *lab.Host) {
 	}
 }
 
-// awaitHotSet waits until the activity log has recorded a write. It does not wait on a release,
-// which has no activity log.
+// awaitHotSet waits until the activity log has recorded a write.
 func (u userDisk) awaitHotSet(owner *lab.Host) {
 	u.t.Helper()
 	u.must(lab.Eventually(u.t.Context(), 30*time.Second, func() error {
-		if r := u.show(owner).Replica; !u.isRelease() && (r == nil || r.ActivityLog == nil || r.ActivityLog.HotBytes == 0) {
+		if r := u.show(owner).Replica; r == nil || r.ActivityLog == nil || r.ActivityLog.HotBytes == 0 {
 			return fmt.Errorf("no extent is hot: %+v", r)
 		}
 		return nil
@@ -174,7 +173,6 @@ func (u userDisk) expectPartialRead(action func()) string {
 // TestResyncReadsWhatChanged checks that the resync after a restart, migration, power cut or
 // failover is partial. The guest writes to only 8 MiB of its disk.
 func TestResyncReadsWhatChanged(t *testing.T) {
-	const everything = "all data was read"
 	var u userDisk
 	restart := func(h *lab.Host) {
 		u.mustRun(h, "vm", "stop", u.guest, "--timeout", "1s")
@@ -190,13 +188,13 @@ func TestResyncReadsWhatChanged(t *testing.T) {
 			return u.expectPartialRead(func() { action(owner, peer) })
 		}
 	}
-	regress(t, formWithLongLeases, []fault{
-		{"stop and start", everything, after(func(owner, _ *lab.Host) { restart(owner) })},
-		{"migration", everything, after(func(owner, _ *lab.Host) { u.mustRun(owner, "migrate", u.guest) })},
-		{"power cut of both hosts", everything, after(func(owner, peer *lab.Host) {
+	runFaults(t, formWithLongLeases, []fault{
+		{"stop and start", after(func(owner, _ *lab.Host) { restart(owner) })},
+		{"migration", after(func(owner, _ *lab.Host) { u.mustRun(owner, "migrate", u.guest) })},
+		{"power cut of both hosts", after(func(owner, peer *lab.Host) {
 			u.reboot(owner, func() { u.reboot(peer, func() {}) })
 		})},
-		{"failover", everything, after(func(owner, peer *lab.Host) {
+		{"failover", after(func(owner, peer *lab.Host) {
 			u.reboot(owner, func() {
 				if problem := u.eventually(time.Minute, u.checkRunning(peer, u.guest)); problem != "" {
 					u.t.Fatal(problem)
@@ -233,7 +231,7 @@ func TestSnapshotsReadWhatChanged(t *testing.T) {
 			return ""
 		}}
 	}
-	runFaults(t, currentBinary, func(s *site) {
+	runFaults(t, func(s *site) {
 		formWithLongLeases(s)
 		u = startWritingGuest(s, "db", 8<<20)
 		u.mustRun(s.A, "snapshot", "create", u.guest, "first")
@@ -279,7 +277,7 @@ func TestResyncFallsBack(t *testing.T) {
 			return problem
 		}}
 	}
-	runFaults(t, currentBinary, func(s *site) {
+	runFaults(t, func(s *site) {
 		formWithLongLeases(s)
 		u = startWritingGuest(s, "db", 8<<20)
 	}, []fault{
@@ -310,7 +308,7 @@ func TestRandomCrashes(t *testing.T) {
 		t.Fatal("VMCTL_NEWER_QEMU does not name a second QEMU")
 	}
 	setUp := func(s *site) { formWithLongLeases(s); s.useNewerQEMU(s.B) }
-	runFaults(t, currentBinary, setUp, []fault{{name: "the copies are equal", reproduce: func(s *site) string {
+	runFaults(t, setUp, []fault{{name: "the copies are equal", reproduce: func(s *site) string {
 		u := startWritingGuest(s, "db", dataBytes/2, "--hot-set", "64M", "--resync-rate", "40M")
 		random := rand.New(rand.NewPCG(*crashSeed, 28))
 		// These sleeps randomize the moment of a fault; no assertion depends on them.

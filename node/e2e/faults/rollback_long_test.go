@@ -89,7 +89,7 @@ func TestRollback(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runFaults(t, currentBinary, unprepared, []fault{{name: "is refused", reproduce: func(s *site) string {
+			runFaults(t, unprepared, []fault{{name: "is refused", reproduce: func(s *site) string {
 				s.must(s.FormCluster(s.t.Context()))
 				image := filepath.Join(s.dir, "till.raw")
 				s.must(lab.WriteRandomBootDisk(image, 4<<20, 4<<20))

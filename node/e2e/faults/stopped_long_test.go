@@ -17,7 +17,6 @@ import (
 
 // TestStoppedGuestsSurviveTheirHost changes stopped guests in several ways, and then uses them on the other host.
 func TestStoppedGuestsSurviveTheirHost(t *testing.T) {
-	const noOwner = "does not answer"
 	content := func(mark string) string { return strings.Repeat(mark+"\x00", 1<<19) }
 	// expectOnB checks that a command works on host b, and that a guest's first disk then has the given content there.
 	expectOnB := func(guest, mark string, args ...string) func(*site) string {
@@ -32,7 +31,7 @@ func TestStoppedGuestsSurviveTheirHost(t *testing.T) {
 			return ""
 		}
 	}
-	compareWithRelease(t, lab.ThirdRelease, func(s *site) {
+	runFaults(t, func(s *site) {
 		s.must(s.FormCluster(s.t.Context()))
 		u := userDisk{site: s}
 		edit := func(guest, mark string) {
@@ -43,9 +42,6 @@ func TestStoppedGuestsSurviveTheirHost(t *testing.T) {
 			s.must(err)
 		}
 		syncs := func(guest string, want int) {
-			if s.isRelease() {
-				return
-			}
 			s.must(lab.Eventually(s.t.Context(), defaultTimeout, func() error { return hasSynced(s.t.Context(), s.A, guest, want) }))
 		}
 		disk := "format=raw,image=" + s.writeFile("first.raw", content("1"))
@@ -78,25 +74,25 @@ func TestStoppedGuestsSurviveTheirHost(t *testing.T) {
 			return nil
 		}))
 	}, []fault{
-		{"a template is cloned", noOwner, expectOnB("copy", "1", "vm", "clone", "base", "copy")},
-		{"a killed guest starts", noOwner, expectOnB("killed", "1", "vm", "start", "killed")},
-		{"an edit is kept", noOwner, expectOnB("edited", "2", "vm", "start", "edited")},
-		{"a restore is kept", noOwner, expectOnB("restored", "1", "vm", "start", "restored")},
-		{"a guest that was protected later starts", noOwner, expectOnB("late", "1", "vm", "start", "late")},
-		{"a missing image spares the replica", noOwner, expectOnB("missing", "1", "vm", "start", "missing")},
-		{"a guest is exported", "its disks are on node a", func(s *site) string {
+		{"a template is cloned", expectOnB("copy", "1", "vm", "clone", "base", "copy")},
+		{"a killed guest starts", expectOnB("killed", "1", "vm", "start", "killed")},
+		{"an edit is kept", expectOnB("edited", "2", "vm", "start", "edited")},
+		{"a restore is kept", expectOnB("restored", "1", "vm", "start", "restored")},
+		{"a guest that was protected later starts", expectOnB("late", "1", "vm", "start", "late")},
+		{"a missing image spares the replica", expectOnB("missing", "1", "vm", "start", "missing")},
+		{"a guest is exported", func(s *site) string {
 			return expectOnB("exported", "1", "export", "exported", filepath.Join(s.dir, "exported.vmctl"))(s)
 		}},
-		{"a command that only reads names the way", noOwner, func(s *site) string {
+		{"a command that only reads names the way", func(s *site) string {
 			if out, _ := s.vmctl(s.B, "migrate", "moved", "--dry-run"); !strings.Contains(out, "`vmctl migrate moved`") {
 				return out
 			}
 			return ""
 		}},
-		{"a guest is migrated", noOwner, expectOnB("moved", "1", "migrate", "moved")},
-		{"a snapshot is taken", noOwner, expectOnB("saved", "1", "snapshot", "create", "saved", "first")},
-		{"a guest is changed", noOwner, expectOnB("changed", "1", "vm", "set", "changed", "--memory", "64M")},
-		{"a guest is removed", noOwner, func(s *site) string {
+		{"a guest is migrated", expectOnB("moved", "1", "migrate", "moved")},
+		{"a snapshot is taken", expectOnB("saved", "1", "snapshot", "create", "saved", "first")},
+		{"a guest is changed", expectOnB("changed", "1", "vm", "set", "changed", "--memory", "64M")},
+		{"a guest is removed", func(s *site) string {
 			if out, code := s.vmctl(s.B, "vm", "rm", "removed", "--force"); code != 0 {
 				return out
 			}

@@ -11,8 +11,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"vmctl/packaging/lab"
 )
 
 // expectEventuallyInPlace waits until the disk is stored in the user's path= file again, and its
@@ -37,19 +35,18 @@ func (u userDisk) liveRoundTrip(flags ...string) string {
 }
 
 func TestDiskStaysInPlaceLong(t *testing.T) {
-	const elsewhere = "the disk is in"
-	regress(t, formWithLongLeases, []fault{
-		{"live migration of a raw file behind a link", elsewhere, func(s *site) string {
+	runFaults(t, formWithLongLeases, []fault{
+		{"live migration of a raw file behind a link", func(s *site) string {
 			u := withUserDisk(s, "linked", "raw")
 			real := filepath.Join(s.dir, "linked.img")
 			s.must(os.Rename(u.path, real))
 			s.must(os.Symlink(real, u.path))
 			return cmp.Or(u.liveRoundTrip(), u.expectPattern(real, "raw", 7))
 		}},
-		{"post-copy migration of a raw file", elsewhere, func(s *site) string {
+		{"post-copy migration of a raw file", func(s *site) string {
 			return withUserDisk(s, "post", "raw").liveRoundTrip("--mode", "postcopy")
 		}},
-		{"live migration of a qcow2 file with a backing file and a snapshot", elsewhere, func(s *site) string {
+		{"live migration of a qcow2 file with a backing file and a snapshot", func(s *site) string {
 			u := withUserDisk(s, "backed", "qcow2")
 			base := filepath.Join(filepath.Dir(u.path), "base.raw")
 			u.runTool("qemu-img", "create", "-q", "-f", "raw", base, "8M")
@@ -62,7 +59,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 			return cmp.Or(u.expectOnlyFiles("base.raw", "own.qcow2", "own.qcow2.old"),
 				u.expectPattern(base, "raw", 3), u.expectPattern(u.path+".old", "qcow2", 3))
 		}},
-		{"restore of a running guest with a qcow2 file", elsewhere, func(s *site) string {
+		{"restore of a running guest with a qcow2 file", func(s *site) string {
 			u := withUserDisk(s, "memory", "qcow2")
 			u.writePattern(s.A, 1)
 			u.mustRun(s.A, "vm", "start", u.guest)
@@ -74,7 +71,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 			u.mustRun(s.A, "snapshot", "restore", u.guest, "one")
 			return cmp.Or(u.expectInPlace(1), u.expectOwnershipKept(), u.expectOnlyFiles("own.qcow2"))
 		}},
-		{"a file that was changed meanwhile is not overwritten", "not returned", func(s *site) string {
+		{"a file that was changed meanwhile is not overwritten", func(s *site) string {
 			u := withUserDisk(s, "changed", "raw")
 			u.mustRun(s.A, "migrate", u.guest)
 			u.awaitSourceCleanup()
@@ -89,7 +86,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 			}
 			return cmp.Or(u.expectInPlace(7), u.expectPattern(u.path+".old", "raw", 5), u.expectOnlyFiles("own.raw", "own.raw.old"))
 		}},
-		{"vm disk rm on the other host, and the file is added again at home", "lacks the data", func(s *site) string {
+		{"vm disk rm on the other host, and the file is added again at home", func(s *site) string {
 			u := withUserDisk(s, "detached", "raw")
 			u.writePattern(s.A, 1)
 			u.mustRun(s.A, "migrate", u.guest)
@@ -104,7 +101,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 			u.mustRun(s.A, "vm", "disk", "add", u.guest, "format=raw,path="+u.path)
 			return cmp.Or(u.expectInPlace(1), u.roundTrip(8))
 		}},
-		{"instant restore of a removed guest", "no warning", func(s *site) string {
+		{"instant restore of a removed guest", func(s *site) string {
 			u, target := withUserDisk(s, "instant", "raw"), filepath.Join(s.dir, "share")
 			s.must(os.Mkdir(target, 0o700))
 			u.writePattern(s.A, 1)
@@ -120,7 +117,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 			}
 			return u.expectPattern(u.path, "raw", 2)
 		}},
-		{"backup restore", elsewhere, func(s *site) string {
+		{"backup restore", func(s *site) string {
 			u, target := withUserDisk(s, "saved", "raw"), filepath.Join(s.dir, "backups")
 			s.must(os.Mkdir(target, 0o700))
 			u.writePattern(s.A, 1)
@@ -130,7 +127,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 			u.mustRun(s.A, "backup", "restore", u.guest)
 			return cmp.Or(u.expectInPlace(1), u.expectOwnershipKept(), u.expectOnlyFiles("own.raw"))
 		}},
-		{"drain and back, with a disk that grows meanwhile", elsewhere, func(s *site) string {
+		{"drain and back, with a disk that grows meanwhile", func(s *site) string {
 			u := withUserDisk(s, "drained", "raw", "--protection", "resume")
 			u.writePattern(s.A, 1)
 			u.mustRun(s.A, "vm", "start", u.guest)
@@ -152,7 +149,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 			}
 			return u.expectOnlyFiles("own.raw")
 		}},
-		{"failover and back", elsewhere, func(s *site) string {
+		{"failover and back", func(s *site) string {
 			var guests []userDisk
 			for _, format := range []string{"raw", "qcow2"} {
 				u := withUserDisk(s, "failed-"+format, format, "--protection", "restart")
@@ -172,7 +169,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 			for _, u := range guests {
 				s.awaitProtected(s.B, u.guest)
 				diverged := filepath.Join(s.A.StateDir(), "guests", u.show(s.A).UUID, "kept-epoch-1", "disk0.moved."+u.format)
-				if u.format == "raw" && !s.isRelease() {
+				if u.format == "raw" {
 					u.mustRun(s.A, "vm", "kept", u.guest, "--export", "1", "--to", s.dir)
 					diverged = filepath.Join(s.dir, u.guest+"-disk0-epoch-1.raw")
 				}
@@ -193,72 +190,10 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 	})
 }
 
-// TestDiskAbandonedByRelease covers a bug of the released vmctl, which moved a path= disk out of
-// the user's file. After an upgrade, the disk's data must be intact, and it must be possible to
-// move the disk back to that file.
-func TestDiskAbandonedByRelease(t *testing.T) {
-	release, err := lab.SecondRelease.BuildVmctl(t.Context(), "../../..")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var guests []userDisk
-	runFaults(t, release, func(s *site) {
-		formWithLongLeases(s)
-		for _, name := range []string{"removed", "returned"} {
-			u := withUserDisk(s, name, "raw")
-			u.writePattern(s.A, 1)
-			if u.roundTrip(7) == "" {
-				t.Fatal("the release did not abandon the file")
-			}
-			guests = append(guests, u)
-		}
-		s.VmctlPath = currentBinary
-		s.A.SetAgentBinary(currentBinary) // b stays on the release
-		s.must(s.A.KillAgent())
-		s.must(s.A.StartAgent(t.Context()))
-	}, []fault{
-		{"vm rm leaves the current data", "", func(s *site) string {
-			u := guests[0]
-			if problem := s.eventually(30*time.Second, func() string {
-				if out, code := s.vmctl(s.A, "vm", "rm", u.guest); code != 0 {
-					return out
-				}
-				return ""
-			}); problem != "" {
-				return problem
-			}
-			return cmp.Or(u.expectPattern(filepath.Join(s.A.StateDir(), "removed", "removed-disk0.raw"), "raw", 7), u.expectPattern(u.path, "raw", 1))
-		}},
-		{"the disk can be returned", "", func(s *site) string {
-			u := guests[1]
-			if out := u.mustRun(s.A, "vm", "show", u.guest); strings.Contains(out, u.path) {
-				return fmt.Sprintf("the spec names %s", u.path)
-			}
-			u.mustRun(s.A, "vm", "disk", "move", u.guest, "disk0", "original")
-			return cmp.Or(u.expectInPlace(7), u.expectPattern(u.path+".old", "raw", 1))
-		}},
-		{"the release's word does not suffice to overwrite the file", "", func(s *site) string {
-			u := guests[1]
-			if u.roundTrip(8) == "" {
-				return "the file was overwritten"
-			}
-			return u.expectPattern(u.path, "raw", 7)
-		}},
-		{"the disk stays in the file once both hosts are upgraded", "", func(s *site) string {
-			u := guests[1]
-			s.B.SetAgentBinary(currentBinary)
-			s.restartAgent(s.B, func() {})
-			s.must(os.Remove(u.path + ".old"))
-			u.mustRun(s.A, "vm", "disk", "move", u.guest, "disk0", "original")
-			return cmp.Or(u.expectInPlace(8), u.roundTrip(9))
-		}},
-	})
-}
-
 // TestCopyBackIsInterrupted checks that copying a disk back to the user's qcow2 file completes
 // after a power cut has interrupted it.
 func TestCopyBackIsInterrupted(t *testing.T) {
-	runFaults(t, currentBinary, formWithLongLeases, []fault{{"power cut", "", func(s *site) string {
+	runFaults(t, formWithLongLeases, []fault{{"power cut", func(s *site) string {
 		u, hold := withUserDisk(s, "cut", "qcow2"), s.A.DefaultQEMUPath()+".hold" // the sandbox shows this directory
 		s.must(os.WriteFile(hold, nil, 0o644))
 		tool, err := exec.LookPath("qemu-img")
@@ -285,8 +220,8 @@ func TestCopyBackIsInterrupted(t *testing.T) {
 // TestUserDeletesTheReplica checks that the replica is recreated when the user mistakes the path=
 // file of a migrated guest for a leftover and deletes it.
 func TestUserDeletesTheReplica(t *testing.T) {
-	runFaults(t, currentBinary, func(s *site) { s.must(s.FormCluster(s.t.Context())) }, []fault{
-		{"the replica is written to a deleted file", "", func(s *site) string {
+	runFaults(t, func(s *site) { s.must(s.FormCluster(s.t.Context())) }, []fault{
+		{"the replica is written to a deleted file", func(s *site) string {
 			u := withUserDisk(s, "db", "raw", "--protection", "restart")
 			u.writePattern(s.A, 7)
 			u.mustRun(s.A, "vm", "start", "db")
@@ -308,11 +243,11 @@ func TestUserDeletesTheReplica(t *testing.T) {
 // with memory for one running guest. The disk must stay unchanged, even after the guest's next
 // start.
 func TestRestoreWithoutMemoryChangesNothing(t *testing.T) {
-	runFaults(t, currentBinary, func(s *site) {
+	runFaults(t, func(s *site) {
 		s.must(s.A.WriteAgentConfig("guest-memory: 600M\n"))
 		startStandalone(s)
 	}, []fault{
-		{"a refused restore takes effect at the next start", "", func(s *site) string {
+		{"a refused restore takes effect at the next start", func(s *site) string {
 			u := withUserDisk(s, "db", "raw")
 			u.mustRun(s.A, "vm", "start", "db")
 			u.mustRun(s.A, "snapshot", "create", "db", "before")

@@ -10,7 +10,7 @@ import (
 
 // TestSATADiskDoesNotReturnToQcow2 migrates a guest away from the user's qcow2 file, and back.
 func TestSATADiskDoesNotReturnToQcow2(t *testing.T) {
-	runFaults(t, currentBinary, formWithLongLeases, []fault{{"a stopped guest", "the disk is qcow2 again", func(s *site) string {
+	runFaults(t, formWithLongLeases, []fault{{"a stopped guest", func(s *site) string {
 		u := withUserDisk(s, "office", "qcow2")
 		u.mustRun(s.A, "vm", "set", u.guest, "--bus", "sata")
 		u.mustRun(s.A, "migrate", u.guest)

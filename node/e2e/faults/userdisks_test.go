@@ -170,29 +170,28 @@ func formWithLongLeases(s *site) {
 // TestDiskStaysInPlace checks that the disk of a stopped guest stays in the file that the user
 // chose across migrations and restores. TestDiskStaysInPlaceLong covers running guests.
 func TestDiskStaysInPlace(t *testing.T) {
-	const elsewhere = "the disk is in"
-	regress(t, formWithLongLeases, []fault{
-		{"a migration abandons a raw file", elsewhere, func(s *site) string {
+	runFaults(t, formWithLongLeases, []fault{
+		{"a migration abandons a raw file", func(s *site) string {
 			return withUserDisk(s, "raw", "raw").roundTrip(7)
 		}},
-		{"a migration abandons a qcow2 file", elsewhere, func(s *site) string {
+		{"a migration abandons a qcow2 file", func(s *site) string {
 			u := withUserDisk(s, "qcow", "qcow2")
 			if problem := u.roundTrip(7); problem != "" {
 				return problem
 			}
 			return cmp.Or(u.expectOwnershipKept(), u.expectOnlyFiles("own.qcow2"))
 		}},
-		{"a migration undoes a disk move", elsewhere, func(s *site) string {
+		{"a migration undoes a disk move", func(s *site) string {
 			return withRelocatedDisk(s, "moved", "raw").roundTrip(7)
 		}},
-		{"a restore abandons a raw file", elsewhere, func(s *site) string {
+		{"a restore abandons a raw file", func(s *site) string {
 			u := withUserDisk(s, "rawback", "raw")
 			return cmp.Or(u.expectRestoreInPlace(), u.expectOwnershipKept())
 		}},
-		{"a restore undoes a disk move", elsewhere, func(s *site) string {
+		{"a restore undoes a disk move", func(s *site) string {
 			return withRelocatedDisk(s, "movedback", "qcow2").expectRestoreInPlace()
 		}},
-		{"the spec names an unused file, and vm rm deletes the only current copy", "the spec names", func(s *site) string {
+		{"the spec names an unused file, and vm rm deletes the only current copy", func(s *site) string {
 			u := withUserDisk(s, "away", "raw")
 			u.mustRun(s.A, "migrate", u.guest)
 			u.writePattern(s.B, 9)
@@ -207,7 +206,7 @@ func TestDiskStaysInPlace(t *testing.T) {
 			}
 			return cmp.Or(u.expectPattern(left, "raw", 9), u.expectOnlyFiles("own.raw"))
 		}},
-		{"vm rm does not say what it deletes", "does not name", func(s *site) string {
+		{"vm rm does not say what it deletes", func(s *site) string {
 			u := withRelocatedDisk(s, "doomed", "raw")
 			if out := u.mustRun(s.A, "vm", "rm", u.guest); !strings.Contains(out, "deleted  "+u.path) {
 				return "vm rm does not name the disk: " + out
@@ -231,11 +230,11 @@ func TestOfflineEditMigrates(t *testing.T) {
 		}
 		return ""
 	}
-	regress(t, formWithLongLeases, []fault{
-		{"a path= file", "the edit is lost", func(s *site) string {
+	runFaults(t, formWithLongLeases, []fault{
+		{"a path= file", func(s *site) string {
 			return migrated(s, withUserDisk(s, "db", "raw", "--protection", "restart"))
 		}},
-		{"a disk that vmctl made", "the edit is lost", func(s *site) string {
+		{"a disk that vmctl made", func(s *site) string {
 			u := withRelocatedDisk(s, "web", "raw")
 			u.mustRun(s.A, "vm", "set", "web", "--protection", "restart")
 			return migrated(s, u)
@@ -254,7 +253,7 @@ func TestConflictingPaths(t *testing.T) {
 		}
 	}
 	const deletes, backing = "whose files vmctl deletes", "is a backing file"
-	regress(t, func(s *site) {
+	runFaults(t, func(s *site) {
 		startStandalone(s)
 		s.shellInDir(`for n in 1 2 3; do qemu-img create -q -f raw base$n 1M; qemu-img create -q -f qcow2 -F raw -b base$n over$n; done
 			mkdir ds1 ds2; printf SYSTEM >system; printf DATA >data; truncate -s 1M system data
@@ -272,16 +271,15 @@ func TestConflictingPaths(t *testing.T) {
 		disksDir = filepath.Dir(v.Disks[0].Path)
 		s.shellInDir("ln -s " + disksDir + "/b link; cd " + disksDir + "; truncate -s 1M a b; mkdir backups")
 	}, []fault{
-		{"an export into a guest's directory", "it is done", run(deletes, "export old INSIDE/old.vmctl")},
-		{"backups in a guest's directory", "it is done", run(deletes, "backup place add in dir:INSIDE/backups")},
-		{"a disk in another guest's directory", "it is done", run(deletes, "vm create a --memory 32M --disk format=raw,path=INSIDE/a")},
-		{"a link into the guest's own directory", "it is done", run(deletes, "vm disk add old format=raw,path=DIR/link")},
-		{"another guest's backing file", "it is done", run(backing, "vm create b --memory 32M --disk format=raw,path=DIR/base1")},
-		{"the guest's own backing file", "it is done", run(backing, "vm disk add old format=raw,path=DIR/base2")},
-		{"an overlay together with its backing file", "it is done",
-			run(backing, "vm create c --memory 32M --disk format=raw,path=DIR/base3 --disk format=qcow2,path=DIR/over3")},
-		{"one file for the disks of two datastores", "it is done", run("would both be read", "import DIR/ds1/web.vmx --dry-run")},
-		{"the disk of the second datastore", "SYSTEM", func(s *site) string {
+		{"an export into a guest's directory", run(deletes, "export old INSIDE/old.vmctl")},
+		{"backups in a guest's directory", run(deletes, "backup place add in dir:INSIDE/backups")},
+		{"a disk in another guest's directory", run(deletes, "vm create a --memory 32M --disk format=raw,path=INSIDE/a")},
+		{"a link into the guest's own directory", run(deletes, "vm disk add old format=raw,path=DIR/link")},
+		{"another guest's backing file", run(backing, "vm create b --memory 32M --disk format=raw,path=DIR/base1")},
+		{"the guest's own backing file", run(backing, "vm disk add old format=raw,path=DIR/base2")},
+		{"an overlay together with its backing file", run(backing, "vm create c --memory 32M --disk format=raw,path=DIR/base3 --disk format=qcow2,path=DIR/over3")},
+		{"one file for the disks of two datastores", run("would both be read", "import DIR/ds1/web.vmx --dry-run")},
+		{"the disk of the second datastore", func(s *site) string {
 			if out := expectSuccess("import", s.dir+"/ds1/web.vmx", "--disk-dir", s.dir+"/ds2")(s); out != "" {
 				return out
 			}
@@ -294,7 +292,7 @@ func TestConflictingPaths(t *testing.T) {
 			}
 			return ""
 		}},
-		{"an import removes the snapshot that was exported", "is gone", func(s *site) string {
+		{"an import removes the snapshot that was exported", func(s *site) string {
 			for _, line := range []string{
 				"vm create f --memory 32M --disk 1M",
 				"snapshot create f mine",
@@ -310,14 +308,14 @@ func TestConflictingPaths(t *testing.T) {
 			}
 			return ""
 		}},
-		{"a password in the URL of a CD", "hunter2", func(s *site) string {
+		{"a password in the URL of a CD", func(s *site) string {
 			out, _ := s.vmctl(s.A, "vm", "create", "d", "--cdrom", "https://anna:hunter2@127.0.0.1/a.iso")
 			if events, _ := s.vmctl(s.A, "events"); strings.Contains(out+events, "hunter2") {
 				return out + events
 			}
 			return ""
 		}},
-		{"a disk that has come into a guest's directory", "it is done", func(s *site) string {
+		{"a disk that has come into a guest's directory", func(s *site) string {
 			s.shellInDir("mkdir mine; truncate -s 1M mine/disk")
 			if out := expectSuccess("vm", "create", "e", "--memory", "32M", "--disk", "format=raw,path="+s.dir+"/mine/disk")(s); out != "" {
 				return out

@@ -77,7 +77,7 @@ func (g tallyGuest) awaitNewQEMU(end func(pid int)) {
 func TestReplicaStaysEligible(t *testing.T) {
 	var faults []fault
 	for level, other := range map[string]string{"restart": "resume", "resume": "restart", "ft": "restart"} {
-		faults = append(faults, fault{level, "was outdated", func(s *site) (problem string) {
+		faults = append(faults, fault{level, func(s *site) (problem string) {
 			g := startTallyGuest(s, s.A, "db", level)
 			defer g.mustRun(s.A, "vm", "rm", g.guest, "--force")
 			withContent := "image=" + s.writeFile("content.raw", strings.Repeat("1\x00", 4<<20))
@@ -107,7 +107,7 @@ func TestReplicaStaysEligible(t *testing.T) {
 			return problem
 		}})
 	}
-	compareWithRelease(t, lab.ThirdRelease, formWithLease("10s"), faults)
+	runFaults(t, formWithLease("10s"), faults)
 }
 
 // TestOwnerDiesAfterChange cuts the owner's power as soon as a command has returned. The guest has no checkpoint yet, or one
@@ -121,7 +121,7 @@ func TestOwnerDiesAfterChange(t *testing.T) {
 		"growth": {"restart", func(g tallyGuest) func() { return g.command("vm", "disk", "resize", g.guest, "disk0", "+8M") }},
 	} {
 		t.Run(name, func(t *testing.T) {
-			runFaults(t, currentBinary, formWithLease("4s"), []fault{{name: test.level, reproduce: func(s *site) string {
+			runFaults(t, formWithLease("4s"), []fault{{name: test.level, reproduce: func(s *site) string {
 				g := startTallyGuest(s, s.A, "db", test.level)
 				test.change(g)()
 				s.must(s.A.PowerCut(s.t.Context()))
@@ -150,9 +150,9 @@ func expectSequenceAbove(g tallyGuest, limit uint64) string {
 	return ""
 }
 
-// TestStartBesideRelease checks that a guest starts and grows although its partner cannot keep the replica in sync meanwhile.
+// TestStartBesideRelease checks that a guest starts and grows while its partner runs the latest release.
 func TestStartBesideRelease(t *testing.T) {
-	runMixedPair(t, func(s *site) *lab.Host { return s.B }, []fault{{name: "resume", reproduce: func(s *site) string {
+	runMixedPair(t, []fault{{name: "resume", reproduce: func(s *site) string {
 		g := startTallyGuest(s, s.A, "db", "resume")
 		for _, change := range []func(){g.whileStopped("vm", "disk", "add", g.guest, "4M"), g.command("vm", "disk", "resize", g.guest, "disk0", "+8M")} {
 			change()
@@ -166,7 +166,7 @@ func TestStartBesideRelease(t *testing.T) {
 
 // TestFailoverThatBootsFreesTheCheckpoint checks that the memory of a checkpoint does not stay beside that of a booted guest.
 func TestFailoverThatBootsFreesTheCheckpoint(t *testing.T) {
-	runFaults(t, currentBinary, formWithLease("2s"), []fault{{name: "resume", reproduce: func(s *site) string {
+	runFaults(t, formWithLease("2s"), []fault{{name: "resume", reproduce: func(s *site) string {
 		g := startTallyGuest(s, s.A, "db", "resume")
 		g.mustRun(s.A, "vm", "set", g.guest, "--recovery", "restart")
 		s.must(s.A.PowerCut(s.t.Context()))

@@ -14,7 +14,7 @@ import (
 
 // TestRemovedWitnessForgets checks that a witness keeps no record of a pair that has removed it.
 func TestRemovedWitnessForgets(t *testing.T) {
-	runFaults(t, currentBinary, formWithLongLeases, []fault{{name: "a pair's guest", reproduce: func(s *site) string {
+	runFaults(t, formWithLongLeases, []fault{{name: "a pair's guest", reproduce: func(s *site) string {
 		u := startIdleGuest(s, "till")
 		wantRecords := func(want int) func() string {
 			return func() string {

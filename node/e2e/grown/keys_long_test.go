@@ -243,39 +243,3 @@ func TestRotateKeysUnderLoad(t *testing.T) {
 		})
 	}
 }
-
-func TestUpgradePinsTheKeys(t *testing.T) {
-	c, ctx := newLab(t, 3), t.Context()
-	released, err := lab.ThirdRelease.BuildVmctl(ctx, repoRoot)
-	c.must(err)
-	for _, h := range c.Hosts() {
-		h.SetAgentBinary(released)
-	}
-	c.form()
-	c.must(c.Witness.PowerOn(ctx))
-	c.must(c.AddWitness(ctx))
-	third := c.Node("c")
-	c.lose(third)
-	l := c.steal(third)
-	c.powerOn(third)
-	install := func(h *lab.Host, program string) {
-		c.must(h.KillAgent())
-		h.SetAgentBinary(program)
-		c.must(h.StartAgent(ctx))
-		c.waitForEtcd()
-	}
-	for _, h := range c.Nodes() {
-		install(h, binary)
-		c.expectRefusal(c.A, "cluster rotate-keys", "may run vmctl 0.3.0")
-	}
-	install(c.Witness, binary)
-	c.waitForKeys(c.Nodes()...)
-	c.expectRefused(l.cluster, l.forged, c.Hosts()...)
-	c.expectTexts(c.run(c.A, "cluster rotate-keys"), "every node a new key")
-
-	install(third, released)
-	c.expectRefusal(c.A, "cluster rotate-keys", "node c may run vmctl 0.3.0")
-	install(third, binary)
-	c.waitForKeys(c.Nodes()...)
-	c.expectShutOut(l, c.Hosts()...)
-}

@@ -4,6 +4,7 @@ package grown
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -12,12 +13,12 @@ import (
 	"vmctl/store/needtest"
 )
 
-// TestUpgradeGrowAndShrink takes a pair of the last release without clusters to three nodes and back to a pair. Its
+// TestUpgradeGrowAndShrink takes a pair of the latest release to three nodes and back to a pair. Its
 // guest must never stop.
 func TestUpgradeGrowAndShrink(t *testing.T) {
 	c, ctx := newLab(t, 3), t.Context()
 	third, founders := c.Node("c"), []*lab.Host{c.B, c.Witness, c.A}
-	released, err := lab.SecondRelease.BuildVmctl(ctx, repoRoot)
+	released, err := lab.LatestRelease.BuildVmctl(ctx, repoRoot)
 	c.must(err)
 	for _, h := range founders {
 		h.SetAgentBinary(released)
@@ -27,9 +28,7 @@ func TestUpgradeGrowAndShrink(t *testing.T) {
 	c.applyLeaseFlag()
 	c.startShop(c.A)
 	for _, h := range founders {
-		if c.waitProtected(); h == c.A {
-			c.expectRefusal(c.B, "cluster grow", "older vmctl")
-		}
+		c.waitProtected()
 		c.must(h.KillAgent())
 		h.SetAgentBinary(binary)
 		c.must(h.StartAgent(ctx))
@@ -217,21 +216,15 @@ func TestSettingsInQuickSuccession(t *testing.T) {
 	}
 }
 
-func TestUpgradeOfACluster(t *testing.T) { upgradeCluster(t, lab.LatestRelease) }
-
-func TestUpgradeOfAClusterOfTheFourthRelease(t *testing.T) { upgradeCluster(t, lab.FourthRelease) }
-
-func TestUpgradeOfAClusterOfTheThirdRelease(t *testing.T) { upgradeCluster(t, lab.ThirdRelease) }
-
-// upgradeCluster upgrades a cluster of a release, whose guest has a disk in a pool, one node at a
-// time. The guest must fail over from each version to the other, and what the release stored must stay valid.
-func upgradeCluster(t *testing.T, release lab.ReleaseCommit) {
+// TestUpgradeOfACluster upgrades three hosts of the latest release, whose guest has a disk in a pool, one node at a
+// time. In each mixed state, the guest must fail over from each version to the other. What the release stored must stay valid.
+func TestUpgradeOfACluster(t *testing.T) {
 	needtest.Root(t)
 	needtest.QEMU(t)
-	needtest.Commit(t, string(release))
+	needtest.Commit(t, string(lab.LatestRelease))
 
 	c, ctx := newLab(t, 3), t.Context()
-	released, err := release.BuildVmctl(ctx, repoRoot)
+	released, err := lab.LatestRelease.BuildVmctl(ctx, repoRoot)
 	c.must(err)
 	for _, h := range c.Hosts() {
 		h.SetAgentBinary(released)
@@ -261,9 +254,6 @@ func upgradeCluster(t *testing.T, release lab.ReleaseCommit) {
 	upgrade(first)
 	failOver() // to the current version, whose new replica is on the release
 	_, second := c.shopHosts()
-	if release == lab.ThirdRelease { // its replicas ignore the guest's flushes
-		c.expectOutput(first, "status", "until "+second.Name+" is upgraded")
-	}
 	failOver() // and back to the release
 	c.waitProtected()
 
@@ -271,11 +261,15 @@ func upgradeCluster(t *testing.T, release lab.ReleaseCommit) {
 	if v := c.waitProtected()[lab.GuestName]; v.Owner != second.Name || v.Replica.Resync.Kind == "full" {
 		t.Errorf("the upgrade of its owner moved the guest, or cost it its ledger: %+v, %+v", v, v.Replica.Resync)
 	}
-	for _, h := range c.LiveNodes() {
-		if h != first && h != second {
-			upgrade(h)
-		}
-	}
+
+	last := slices.DeleteFunc(slices.Clone(c.Nodes()), func(h *lab.Host) bool { return h == first || h == second })[0]
+	c.run(second, "vm set "+lab.GuestName+" --replica-on "+last.Name)
+	c.waitForPair(lab.GuestName, second, last)
+	c.run(second, "vm set "+lab.GuestName+" --replica-on=")
+	failOver() // to the last host of the release
+	failOver() // and from it
+
+	upgrade(last)
 	if status := c.run(second, "status"); strings.Contains(status, "upgraded") {
 		t.Errorf("all nodes are upgraded, but the status is: %s", status)
 	}

@@ -22,7 +22,7 @@ var (
 	cuts    = flag.Int("cuts", 5, "power cuts of each kind at each level")
 	seed    = flag.Uint64("seed", 1, "decides when the power fails and which unflushed writes survive")
 	lease   = flag.Duration("lease", 2*time.Second, "the cluster's lease duration; a busy machine needs a longer one")
-	release = flag.String("release", "", "run the vmctl of this commit in place of the current one")
+	release = flag.Bool("release", false, "run the latest release in place of the current version")
 	program = flag.String("vmctl", "", "run this binary instead of building one")
 )
 

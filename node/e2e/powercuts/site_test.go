@@ -35,8 +35,8 @@ func buildVmctl(t *testing.T) (binary string) {
 	switch {
 	case *program != "":
 		binary, err = filepath.Abs(*program)
-	case *release != "":
-		binary, err = lab.ReleaseCommit(*release).BuildVmctl(t.Context(), repoRoot)
+	case *release:
+		binary, err = lab.LatestRelease.BuildVmctl(t.Context(), repoRoot)
 	default:
 		binary, err = lab.BuildVmctl(t.Context(), repoRoot, t.TempDir())
 	}

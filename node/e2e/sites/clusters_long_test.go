@@ -270,30 +270,3 @@ func (w *world) moveThereAndBack(text string) {
 	w.awaitCopy(w.hq, till)
 	w.checkIncremental("the round trip")
 }
-
-// TestHostOfTheRelease checks that no host that would start a guest without asking is part of a site that replicates.
-func TestHostOfTheRelease(t *testing.T) {
-	w, ctx := newEmptyWorld(t, 4), t.Context()
-	released, err := lab.ThirdRelease.BuildVmctl(ctx, repoRoot)
-	w.must(err)
-	w.B.SetAgentBinary(released)
-	w.Node("d").SetAgentBinary(released)
-	w.must(w.FormCluster(ctx))
-	token := w.accept()
-	w.refused("Upgrade all hosts", w.A, "dr", "site", "add", "hq", "https://"+w.line.listener.Addr().String(), "--token", token, "--fingerprint", w.fingerprint)
-	w.run(w.hq, "cluster", "init", "office")
-	if err := w.Node("d").JoinVia(ctx, w.hq); err == nil || !strings.Contains(err.Error(), "too old") {
-		t.Errorf("a host of the release joins a site that replicates: %v", err)
-	}
-
-	w.must(w.B.KillAgent())
-	w.B.SetAgentBinary(binary)
-	w.must(w.B.StartAgent(ctx))
-	client := w.A.API()
-	defer client.Close()
-	w.await(func() error {
-		options := api.DRSiteOptions{URLs: []string{w.line.listener.Addr().String()}, Fingerprints: []string{w.fingerprint}, Token: token}
-		_, err := api.DRClient{Client: client}.AddSite(ctx, "hq", options)
-		return err
-	})
-}

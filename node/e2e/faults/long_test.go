@@ -1,5 +1,0 @@
-//go:build long
-
-package faults
-
-func init() { withReleases = true }
