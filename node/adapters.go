@@ -8,60 +8,9 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/records"
 	"vmctl/node/service/backup"
-	"vmctl/node/service/disks"
-	"vmctl/node/service/guests"
-	"vmctl/node/service/membership"
-	"vmctl/node/service/migration"
-	"vmctl/node/service/snapshots"
-	"vmctl/node/service/status"
-	"vmctl/node/service/storage"
-	"vmctl/node/service/transfer"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 )
-
-// The API's released interfaces group their calls differently from the services. These types regroup them.
-type (
-	guestAPI struct {
-		*guests.Creator
-		*guests.Editor
-		*guests.Remover
-		*status.Viewer
-		*storage.Diverged
-	}
-	hardwareAPI struct {
-		*guests.Editor
-		diskEditor
-	}
-	diskEditor = *disks.Editor
-	clusterAPI struct {
-		*membership.Service
-		*membership.Reporter
-	}
-	hostAPI struct {
-		*migration.Drainer
-		*status.Host
-	}
-	snapshotAPI struct {
-		*snapshots.Service
-		*snapshots.Restorer
-		*snapshots.Cloner
-	}
-	backupAPI struct {
-		*backup.Targets
-		*backup.Maintainer
-		*backup.Runner
-		*backup.Restorer
-		*backup.Tester
-	}
-	transferAPI struct {
-		*transfer.Exporter
-		*transfer.Importer
-	}
-)
-
-// The API finds this interface by a type assertion.
-var _ api.GuestRemover = guestAPI{}
 
 // advertiser is a component that has something to tell the other nodes.
 type advertiser interface {
@@ -143,13 +92,3 @@ func (o otherSites) ReadSpare(ctx context.Context, ref repository.BlockRef) ([]b
 type siteDescriber struct{ n *Node }
 
 func (s siteDescriber) DescribeSite(ctx context.Context) string { return s.n.status.DescribeSite(ctx) }
-
-// powerAPI makes a guest's pending changes before a user starts it.
-type powerAPI struct {
-	*guests.Power
-	pending guests.PendingChanges
-}
-
-func (p powerAPI) Act(ctx context.Context, guestName string, verb api.LifecycleOperation, options api.LifecycleOptions) (api.VM, error) {
-	return p.pending.Act(ctx, guestName, verb, options)
-}

@@ -92,6 +92,9 @@ func (n *Node) wire(ctx context.Context) (err error) {
 	if err := p.recoverers.Err(); err != nil {
 		return err
 	}
+	if err := n.backend.Check(); err != nil {
+		return err
+	}
 	n.advertisers = append(n.advertisers, n.env)
 	n.components = n.collectComponents(&p)
 	if err := n.base.Guests.UndoInterruptedCreations(); err != nil {
@@ -281,14 +284,12 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 
 	b := &n.backend
 	b.Node, b.Log, b.Adopted, b.Jobs = n.config.Name, n.log, n.adopted, history.jobs
-	b.HostDevices, b.Pools, b.KeptExporter, b.Verifier = n.devices, p.storage, n.diverged, verifier
-	b.Images, b.Uploader, b.Gatekeeper, b.SSO = p.images, p.images, console, console
+	b.HostDevices, b.Pools, b.Diverged, b.VerifyReplica = n.devices, p.storage, n.diverged, verifier.Verify
+	b.Images, b.Access, b.TestNotifications = p.images, console, p.self.NotifyTest
 	library := storage.NewImageLibrary(n.base, p.images)
 	b.Library = library
 	n.handlers[storage.ImageConnPurpose] = library.ServeImages
-	router := peerapi.NewRouter(n.config.Name, n.base.Guests, n.base.Peers)
-	b.Router, b.Peers = router, router
-	b.GuestName = router.GuestName
+	b.Router = peerapi.NewRouter(n.config.Name, n.base.Guests, n.base.Peers)
 	routes := sync.OnceValue(b.Handler)
 	n.handlers[peerapi.ConnPurpose] = func(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 		peerapi.ServeAPI(ctx, conn, n.trail.AuditForwardedCalls(hello.Node, routes()), n.log)
@@ -337,11 +338,8 @@ func (n *Node) wireMembership(_ context.Context, p *parts) error {
 	p.topology = topology.New(n.base, n.db, n.core, clientOf, etcd, thirdVotes, n.hardware, p.capacity, n.devices, p.storage)
 
 	b := &n.backend
-	b.Clusters, b.Grower, b.Witnesses, b.Thirds, b.Placer = clusterAPI{n.membership, p.reporter}, n.membership, n.tiebreaker, n.tiebreaker, p.topology
-	b.WithPeerListener = func(listen string, enter func() (api.Cluster, error)) (entered api.Cluster, err error) {
-		err = n.listener.Enter(listen, func() (err error) { entered, err = enter(); return err })
-		return entered, err
-	}
+	b.Membership, b.Tiebreaker = n.membership, n.tiebreaker
+	b.DescribeCluster, b.PlaceGuest, b.WithPeerListener = p.reporter.Cluster, p.topology.PlaceGuest, n.listener.Enter
 	n.handlers[transport.PurposeJoin] = n.membership.ServeJoin
 	maps.Copy(n.handlers, votes.Handlers())
 	n.advertisers = append(n.advertisers, p.reporter)
@@ -351,7 +349,7 @@ func (n *Node) wireMembership(_ context.Context, p *parts) error {
 	n.runService(etcd.Run, thirdVotes.Run, n.leaseAlarms.Run, n.membership.WatchMembers, n.tiebreaker.WatchFenceDevice, p.topology.Run,
 		p.topology.WatchStoppedGuests)
 	conflicts := &membership.Conflicts{Base: n.base}
-	b.Conflicts, b.Keys = conflicts, n.membership
+	b.ResolveConflict = conflicts.Resolve
 	n.runService(conflicts.Run, n.tiebreaker.ApplySettings, n.membership.PullSettings, n.membership.MaintainKeys)
 	return nil
 }
@@ -374,15 +372,16 @@ func (n *Node) wireCommands(_ context.Context, p *parts) error {
 	n.drainer = migration.NewDrainer(n.base, p.capacity, p.uplinks, p.topology, p.migrator, n.config.ShutdownTimeout, n.config.Host)
 
 	pending := guests.PendingChanges{Editor: p.editor, Creator: p.creator, Power: p.power, AddDisk: diskEditor.AddDisk}
-	b, all := &n.backend, guestAPI{p.creator, p.editor, p.remover, p.viewer, n.diverged}
-	b.Machines, b.Editor, b.Operator, b.Promoter, b.Registrar = all, all, powerAPI{p.power, pending}, p.power, registrar
-	b.Pending = pending
-	b.Executor = guests.Executor{Base: n.base}
-	b.Observer, b.Alarmer, b.Logins, b.StoredJobs = n.status, n.status, n.status, n.status
-	b.Incidents = n.status
-	b.Launcher = guests.Launcher{Creator: p.creator, Power: p.power}
-	b.Fitter, b.Resizer, b.DiskMover = hardwareAPI{p.editor, diskEditor}, diskEditor, diskMover
-	b.Migrator, b.Hosts, b.Holder = p.migrator, hostAPI{n.drainer, p.self}, guests.NewFTMeter(n.base)
+
+	b := &n.backend
+	b.Viewer, b.Creator, b.Editor, b.Pending, b.Power, b.Registrar = p.viewer, p.creator, p.editor, pending, p.power, registrar
+	b.Status, b.Disks, b.Drainer = n.status, diskEditor, n.drainer
+	b.RemoveGuest, b.MoveDisk, b.Migrate = p.remover.RemoveVM, diskMover.MoveDisk, p.migrator.Migrate
+	b.CreateAndStart = guests.Launcher{Creator: p.creator, Power: p.power}.CreateAndStart
+	b.Exec = guests.Executor{Base: n.base}.Exec
+	b.Drill = guests.Driller{Power: p.power, Core: n.core, Status: n.status}.Drill
+	b.MeasureFT = guests.NewFTMeter(n.base).TryHeld
+
 	guests.AddRecoverers(p.recoverers, p.editor, p.remover)
 	pending.AddRecoverer(p.recoverers)
 	topology.AddRecoverers(p.recoverers)
@@ -400,7 +399,7 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 	n.restorer = snapshots.NewRestorer(snaps, p.pools, n.hardware, p.capacity, p.storage, p.power)
 	cloner := snapshots.NewCloner(snaps, p.capacity, p.topology, p.creator, p.power, p.remover, p.migrator, disk.QEMUImg{Path: p.host.QEMUImg})
 	p.snapshots, p.cloner = snaps, cloner
-	b.Snapshotter, b.Cloner = snapshotAPI{snaps, n.restorer, cloner}, cloner
+	b.Snapshotter, b.Cloner, b.RestoreSnapshot = snaps, cloner, n.restorer.RestoreSnapshot
 	n.handlers[snapshots.ConnPurpose] = p.stores.ServeStore
 
 	p.targets = backup.NewTargets(n.base, p.repos, p.storage, n.status, p.remover)
@@ -410,12 +409,12 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 	instant := backup.NewInstantRestorer(n.base, p.repos, n.spares, cloner, p.editor, p.power, p.remover, p.host.QEMU)
 	restorer := backup.NewRestorer(p.targets, instant, n.restorer, cloner, n.hardware, p.power)
 	tester := backup.NewTester(p.targets, cloner, p.power, p.remover, p.host.budget, b.Jobs)
-	b.Backups = backupAPI{p.targets, maintainer, runner, restorer, tester}
-	b.Rekeyer = p.targets
-	b.Finisher = instant
+	b.Targets, b.Runner, b.Maintainer = p.targets, runner, maintainer
+	b.RestoreBackup, b.TestBackup, b.FinishRestore = restorer.RestoreBackup, tester.TestBackup, instant.FinishRestore
 
-	exporter := transfer.NewExporter(n.base, snaps, p.storage, p.host.QEMUImg)
-	b.Exporter = transferAPI{exporter, transfer.NewImporter(n.base, snaps, cloner, n.hardware, p.creator, p.power)}
+	b.ExportGuest = transfer.NewExporter(n.base, snaps, p.storage, p.host.QEMUImg).ExportGuest
+	b.ImportGuest = transfer.NewImporter(n.base, snaps, cloner, n.hardware, p.creator, p.power).ImportGuest
+
 	snapshots.AddRecoverers(p.recoverers, n.restorer, cloner)
 	restorer.AddRecoverer(p.recoverers)
 	instant.AddRecoverer(p.recoverers)
@@ -432,7 +431,7 @@ func (n *Node) wireOtherSites(ctx context.Context, p *parts) error {
 		MarkReplicated: p.targets.MarkReplicated, Dial: n.env.ConsoleSockets().Dial,
 	})
 	attacher := attachments.NewAttacher(n.base, p.editor, p.snapshots, p.targets, sites)
-	n.backend.DR, n.backend.Attacher = sites, attacher
+	n.backend.DR, n.backend.AttachDisk = sites, attacher.Attach
 	n.sites = sites
 	sites.AddRecoverers(p.recoverers)
 	n.advertisers = append(n.advertisers, sites)
@@ -445,15 +444,14 @@ func (n *Node) wireOtherSites(ctx context.Context, p *parts) error {
 // wireMonitoring builds the alarms about this host, its metrics and the load balancer.
 func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 	usage := status.NewUsage(n.base, p.self, p.reporter, p.viewer)
-	history := &metrics.LoadHistoryRecorder{Path: filepath.Join(n.config.StateDir, "history.db"), Source: usage, Others: usage, Log: n.log}
+	history := &metrics.LoadHistoryRecorder{Path: filepath.Join(n.config.StateDir, "history.db"), Source: usage, Log: n.log}
 	watcher := monitor.New(n.base, p.platform, p.host.budget, p.pools, n.status)
 	balancer := balance.New(n.base, n.db, n.ownClient(), n.config.Thresholds.BalancerThresholds(), p.capacity, p.topology, n.status)
 
 	b := &n.backend
-	b.Measurer, b.OthersMeasurer, b.Historian, b.Balancer = usage, usage, history, balancer
-	b.Forecaster = n.status
+	b.Usage, b.LoadHistory, b.Balancer = usage, history.History, balancer
 	selftests := selfcheck.New(n.base, n.db, n.ownClient())
-	b.Selftester, b.Driller = selftests, guests.Driller{Power: p.power, Core: n.core, Status: n.status}
+	b.Selftester = selftests
 	b.Support = status.NewSupport(n.base, n.config, n.devices, p.storage, n.status, p.targets.Places, selftests)
 	n.runService(watcher.Run, selftests.Run, balancer.Run, balancer.RunLoadBalancedServices)
 	if n.env.HasHardware() {

@@ -234,7 +234,7 @@ func TestAgentStopsDuringCall(t *testing.T) {
 		t.Fatal(err)
 	}
 	answer := &recorder{header: http.Header{}}
-	(&Backend{Clusters: f}).Handler().ServeHTTP(answer, request)
+	f.backend().Handler().ServeHTTP(answer, request)
 	if answer.status != http.StatusBadGateway {
 		t.Fatalf("an interrupted call was answered with %d", answer.status)
 	}
@@ -319,4 +319,12 @@ func TestChangesWaitForAdoption(t *testing.T) {
 		close(adopted)
 		<-answered
 	})
+}
+
+func TestUnknownCallAdvisesAnUpgrade(t *testing.T) {
+	_, err := newTestClient(t, serve(t, &fakeBackend{})).Act(t.Context(), "web", "explode", 0)
+	failure := asErrorOrZero(err)
+	if failure.Code != NotFound || !strings.Contains(failure.Hint, "too old") {
+		t.Errorf("%+v", failure)
+	}
 }

@@ -1,10 +1,6 @@
 package api
 
-import (
-	"context"
-
-	"vmctl/snapshot/schedule"
-)
+import "vmctl/snapshot/schedule"
 
 // BackupTarget describes a backup target: a directory or S3 bucket that holds a backup repository.
 type BackupTarget struct {
@@ -111,7 +107,7 @@ type BackupList struct {
 // BackupProgress is the progress or result of a backup operation. Its Phase is one of the phases of a
 // snapshot operation, or BackupCopying or BackupPruning.
 type BackupProgress struct {
-	SnapshotWork
+	SnapshotProgress
 	Place  string  `json:"place"`
 	Backup *Backup `json:"backup,omitempty"` // the backup that was created or used
 
@@ -251,83 +247,47 @@ type BackupRestoreOptions struct {
 	GuestSize
 }
 
-// BackupManager is the part of the API that manages backup targets and backups. Its methods may call
-// their onProgress callback frequently.
-type BackupManager interface {
-	// AddPlace adds a backup target to all nodes.
-	AddPlace(ctx context.Context, options BackupTargetOptions) (BackupTarget, error)
-	// Places lists the backup targets.
-	Places(ctx context.Context) ([]BackupTarget, error)
-	// RemovePlace removes a target from all nodes. The data on the target is not deleted.
-	RemovePlace(ctx context.Context, name string) error
-
-	// Backups lists the backups of a guest, or of all guests if vm is empty.
-	Backups(ctx context.Context, vm string) (BackupList, error)
-	// Backup backs up a guest to a target.
-	Backup(ctx context.Context, vm string, options BackupOptions, onProgress func(BackupProgress)) (BackupProgress, error)
-	// KeepReplica backs up a guest that runs on another node from this node's replica of it. The owner
-	// makes this call.
-	KeepReplica(ctx context.Context, vm string, options ReplicaBackupOptions, onProgress func(ReplicaBackupProgress)) (ReplicaBackupProgress, error)
-	// RestoreBackup restores a guest from a backup or, if options.As is set, creates a new guest
-	// from the backup.
-	RestoreBackup(ctx context.Context, vm string, options BackupRestoreOptions, onProgress func(BackupProgress)) (BackupProgress, error)
-
-	// RemoveBackup removes a backup and returns its description.
-	RemoveBackup(ctx context.Context, vm, id string, options BackupRemoveOptions) (Backup, error)
-
-	// TestBackup runs a restore test: it starts a guest from the backup on this node, without a
-	// network, and then removes that guest.
-	TestBackup(ctx context.Context, vm string, options BackupTestOptions, onProgress func(BackupProgress)) (BackupProgress, error)
-
-	// PlanBackups sets the backup schedule and retention policy for a target.
-	PlanBackups(ctx context.Context, place string, plan BackupPlan) (BackupPlan, error)
-	// CheckPlace checks the integrity of the backups on a target.
-	CheckPlace(ctx context.Context, place string, options BackupCheckOptions, onProgress func(BackupProgress)) (BackupProgress, error)
-	// PrunePlace removes expired backups and unreferenced data from a target.
-	PrunePlace(ctx context.Context, place string, options BackupPruneOptions, onProgress func(BackupProgress)) (BackupProgress, error)
-}
-
 func (b *Backend) runBackup(r request, options BackupOptions, onProgress func(BackupProgress)) (BackupProgress, error) {
-	return b.Backups.Backup(r.Context(), r.guest(), options, onProgress)
+	return b.Runner.Backup(r.Context(), r.guest(), options, onProgress)
 }
 
 func (b *Backend) restoreBackup(r request, options BackupRestoreOptions, onProgress func(BackupProgress)) (BackupProgress, error) {
-	return b.Backups.RestoreBackup(r.Context(), r.guest(), options, onProgress)
+	return b.RestoreBackup(r.Context(), r.guest(), options, onProgress)
 }
 
 func (b *Backend) listBackups(r request) (BackupList, error) {
-	return b.Backups.Backups(r.Context(), r.query("vm"))
+	return b.Targets.Backups(r.Context(), r.query("vm"))
 }
 
 func (b *Backend) testBackup(r request, options BackupTestOptions, onProgress func(BackupProgress)) (BackupProgress, error) {
-	return b.Backups.TestBackup(r.Context(), r.guest(), options, onProgress)
+	return b.TestBackup(r.Context(), r.guest(), options, onProgress)
 }
 
 func (b *Backend) removeBackup(r request) (Backup, error) {
 	options := BackupRemoveOptions{Place: r.query("place"), Force: r.flag("force")}
-	return b.Backups.RemoveBackup(r.Context(), r.guest(), r.PathValue("backup"), options)
+	return b.Maintainer.RemoveBackup(r.Context(), r.guest(), r.PathValue("backup"), options)
 }
 
 func (b *Backend) listTargets(r request) ([]BackupTarget, error) {
-	return b.Backups.Places(r.Context())
+	return b.Targets.Places(r.Context())
 }
 
 func (b *Backend) addTarget(r request, options BackupTargetOptions) (BackupTarget, error) {
-	return b.Backups.AddPlace(r.Context(), options)
+	return b.Targets.AddPlace(r.Context(), options)
 }
 
 func (b *Backend) removeTarget(r request) (empty, error) {
-	return empty{}, b.Backups.RemovePlace(r.Context(), r.PathValue("place"))
+	return empty{}, b.Targets.RemovePlace(r.Context(), r.PathValue("place"))
 }
 
 func (b *Backend) planBackups(r request, plan BackupPlan) (BackupPlan, error) {
-	return b.Backups.PlanBackups(r.Context(), r.PathValue("place"), plan)
+	return b.Targets.PlanBackups(r.Context(), r.PathValue("place"), plan)
 }
 
 func (b *Backend) checkTarget(r request, options BackupCheckOptions, onProgress func(BackupProgress)) (BackupProgress, error) {
-	return b.Backups.CheckPlace(r.Context(), r.PathValue("place"), options, onProgress)
+	return b.Maintainer.CheckPlace(r.Context(), r.PathValue("place"), options, onProgress)
 }
 
 func (b *Backend) pruneTarget(r request, options BackupPruneOptions, onProgress func(BackupProgress)) (BackupProgress, error) {
-	return b.Backups.PrunePlace(r.Context(), r.PathValue("place"), options, onProgress)
+	return b.Maintainer.PrunePlace(r.Context(), r.PathValue("place"), options, onProgress)
 }

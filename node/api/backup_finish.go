@@ -22,14 +22,8 @@ type FinishRestoreOptions struct {
 	Force      bool `json:"force,omitempty"`       // with AcceptLoss, all the rest if no copy of the backup can be opened
 }
 
-// RestoreFinisher ends instant restores, including those of promotions.
-type RestoreFinisher interface {
-	// FinishRestore returns when all disks of the guest are local, or when it meets a loss that the options do not accept.
-	FinishRestore(ctx context.Context, vm string, options FinishRestoreOptions, onProgress func(BackupProgress)) (BackupProgress, error)
-}
-
 func (b *Backend) finishRestore(r request, options FinishRestoreOptions, onProgress func(BackupProgress)) (BackupProgress, error) {
-	return b.Finisher.FinishRestore(r.Context(), r.guest(), options, onProgress)
+	return b.FinishRestore(r.Context(), r.guest(), options, onProgress)
 }
 
 // Finish completes a guest's instant restore. It reports progress like Run.

@@ -21,14 +21,8 @@ type RekeyedTarget struct {
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// TargetRekeyer changes the keys of backup targets.
-type TargetRekeyer interface {
-	// Rekey makes options.Key the only key of the repository that is at the target now. No data is encrypted again.
-	Rekey(ctx context.Context, targetName string, options RekeyOptions) (RekeyedTarget, error)
-}
-
 func (b *Backend) rekeyTarget(r request, options RekeyOptions) (RekeyedTarget, error) {
-	return b.Rekeyer.Rekey(r.Context(), r.PathValue("place"), options)
+	return b.Targets.Rekey(r.Context(), r.PathValue("place"), options)
 }
 
 // Rekey changes the key of a backup target. After an error, the caller must keep both keys.

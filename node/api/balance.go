@@ -53,22 +53,6 @@ type LoadBalancedService struct {
 	Problem string   `json:"problem,omitempty"`
 }
 
-// Balancer is the part of the API for load balancing: of guests across the hosts, and of
-// connections to a virtual IP address (a LoadBalancedService) across its backends.
-type Balancer interface {
-	// Balance returns which guest, if any, should migrate to even out the hosts' load.
-	Balance(ctx context.Context) (BalanceRecommendation, error)
-	// SetAuto turns automatic balancing on or off.
-	SetAuto(ctx context.Context, on bool) (BalanceRecommendation, error)
-	// Services lists the load-balanced virtual IP addresses. If localOnly is true, it returns this
-	// node's view without asking the other nodes.
-	Services(ctx context.Context, localOnly bool) ([]LoadBalancedService, error)
-	// SetService adds a service, or replaces the service with the same name.
-	SetService(ctx context.Context, s LoadBalancedService) (LoadBalancedService, error)
-	// RemoveService removes the named service.
-	RemoveService(ctx context.Context, name string) error
-}
-
 // FailoverPrediction predicts what happens to a guest if a host or the witness loses power.
 type FailoverPrediction struct {
 	VM      string  `json:"vm"`
@@ -112,17 +96,8 @@ func WhatIfComponent(ctx context.Context, c *Client, node, failure string) ([]Fa
 	return WhatIf(ctx, c, failure+":"+node)
 }
 
-// FailoverPredictor is the part of the API that predicts what a host or witness failure would do to the
-// guests.
-type FailoverPredictor interface {
-	// Without predicts what happens to each guest if the node or witness named failedMember fails.
-	// FAILURE:NODE, such as "disk:a", names a component of a node instead.
-	// If localOnly is true, the result has only the running guests of this node and of the failed one.
-	Without(ctx context.Context, failedMember string, localOnly bool) ([]FailoverPrediction, error)
-}
-
 func (b *Backend) predictFailure(r request) ([]FailoverPrediction, error) {
-	return b.Forecaster.Without(r.Context(), r.query("lost"), r.fromPeer())
+	return b.Status.Without(r.Context(), r.query("lost"))
 }
 
 func (b *Backend) showBalance(r request) (BalanceRecommendation, error) {

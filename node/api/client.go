@@ -12,7 +12,6 @@ import (
 	"net/http"
 	"net/url"
 	"strconv"
-	"strings"
 	"time"
 )
 
@@ -147,15 +146,7 @@ func (c *Client) open(ctx context.Context, method, path string, body io.Reader, 
 	if err := json.NewDecoder(io.LimitReader(response.Body, maxBody)).Decode(&failure); err != nil || failure.Error == nil {
 		return nil, Errorf(Failed, "the agent answered %s", response.Status)
 	}
-	return nil, withUpgradeHint(failure.Error)
-}
-
-// withUpgradeHint explains that an older agent lacks a route. Such an agent tells that only in its message.
-func withUpgradeHint(failure *Error) *Error {
-	if failure.Code != NotFound || !strings.HasPrefix(failure.Message, "unknown API call") {
-		return failure
-	}
-	return failure.WithHint("An agent is too old for that. Upgrade vmctl; `vmctl node ls` shows the versions.")
+	return nil, failure.Error
 }
 
 func (c *Client) unreachable(err error) error {
@@ -226,15 +217,7 @@ func (c *Client) Init(ctx context.Context, clusterName string) (out Cluster, err
 
 // InitListening is like Init, and names the address on which the node listens for other nodes.
 func (c *Client) InitListening(ctx context.Context, clusterName, listen string) (out Cluster, err error) {
-	return out, c.call(ctx, http.MethodPost, "/v1/cluster/init", withListen(map[string]string{"name": clusterName}, listen), &out)
-}
-
-// withListen omits an empty address, because an older agent rejects the field.
-func withListen(fields map[string]string, listen string) map[string]string {
-	if listen != "" {
-		fields["listen"] = listen
-	}
-	return fields
+	return out, c.call(ctx, http.MethodPost, "/v1/cluster/init", initRequest{Name: clusterName, Listen: listen}, &out)
 }
 
 // NewToken creates a join token.
@@ -249,7 +232,7 @@ func (c *Client) Join(ctx context.Context, memberAddr, token string) (out Cluste
 
 // JoinListening is like Join, and names the address on which the node listens for other nodes.
 func (c *Client) JoinListening(ctx context.Context, memberAddr, token, listen string) (out Cluster, err error) {
-	return out, c.call(ctx, http.MethodPost, "/v1/cluster/join", withListen(map[string]string{"addr": memberAddr, "token": token}, listen), &out)
+	return out, c.call(ctx, http.MethodPost, "/v1/cluster/join", joinRequest{Listen: listen, Addr: memberAddr, Token: token}, &out)
 }
 
 // Cluster returns the cluster's configuration and members.

@@ -45,7 +45,6 @@ func (c BackupClient) Plan(ctx context.Context, target string, plan BackupPlan) 
 	if err != nil {
 		return out, err
 	}
-	plan.NextRuns = nil // an older agent refuses the field
 	return out, c.call(ctx, http.MethodPut, path, plan, &out)
 }
 

@@ -18,7 +18,7 @@ func (c *Client) Logs(ctx context.Context, guestName string, follow bool) (io.Re
 	return c.openLog(ctx, guestName, fmt.Sprintf("follow=%t", follow))
 }
 
-// TailLogs is like Logs, but begins with the last lines of the log. An older agent sends all of it.
+// TailLogs is like Logs, but begins with the last lines of the log.
 func (c *Client) TailLogs(ctx context.Context, guestName string, lines uint64, follow bool) (io.ReadCloser, error) {
 	return c.openLog(ctx, guestName, fmt.Sprintf("follow=%t&tail=%d", follow, lines))
 }
@@ -101,9 +101,6 @@ func (c *Client) fetchEvents(ctx context.Context, filter EventFilter, limit int,
 		}
 		if line.Error != nil {
 			return line.Error
-		}
-		if filter.After > 0 && line.Sequence <= filter.After { // an older agent ignores the "after" parameter and also sends earlier events
-			continue
 		}
 		if err := each(line.Event); err != nil {
 			return err

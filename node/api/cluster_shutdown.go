@@ -59,36 +59,18 @@ type ShutdownStepRequest struct {
 	Coordinator string `json:"coordinator,omitempty"`
 }
 
-// ClusterStopper is a MaintenanceManager that can shut the whole cluster down.
-type ClusterStopper interface {
-	// ShutDownCluster takes all nodes through the steps.
-	ShutDownCluster(context.Context, ClusterShutdownOptions) (ClusterShutdownResult, error)
-	// TakeShutdownStep does this node's part of one step.
-	TakeShutdownStep(context.Context, ShutdownStepRequest) (ShutDownNode, error)
-}
-
-func (b *Backend) clusterStopper(options ClusterShutdownOptions) (ClusterStopper, error) {
-	stopper, ok := b.Hosts.(ClusterStopper)
-	if !ok {
-		return nil, Errorf(NotFound, "this agent cannot shut a cluster down")
-	}
-	return stopper, options.check()
-}
-
 func (b *Backend) shutDownCluster(r request, in ClusterShutdownOptions) (ClusterShutdownResult, error) {
-	stopper, err := b.clusterStopper(in)
-	if err != nil {
+	if err := in.check(); err != nil {
 		return ClusterShutdownResult{}, err
 	}
-	return stopper.ShutDownCluster(r.Context(), in)
+	return b.Drainer.ShutDownCluster(r.Context(), in)
 }
 
 func (b *Backend) takeShutdownStep(r request, in ShutdownStepRequest) (ShutDownNode, error) {
-	stopper, err := b.clusterStopper(in.Options)
-	if err != nil {
+	if err := in.Options.check(); err != nil {
 		return ShutDownNode{}, err
 	}
-	return stopper.TakeShutdownStep(r.Context(), in)
+	return b.Drainer.TakeShutdownStep(r.Context(), in)
 }
 
 // ShutDownCluster shuts all guests down, and stops the agents of all nodes. The guests start again with the agents.

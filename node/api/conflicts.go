@@ -17,13 +17,8 @@ type ResolvedSetting struct {
 	Value   string `json:"value"` // a summary without secrets
 }
 
-// ConflictResolver ends the conflicts between changes of a setting.
-type ConflictResolver interface {
-	Resolve(ctx context.Context, resolution Resolution) (ResolvedSetting, error)
-}
-
 func (b *Backend) resolveConflict(r request, in Resolution) (ResolvedSetting, error) {
-	return b.Conflicts.Resolve(r.Context(), in)
+	return b.ResolveConflict(r.Context(), in)
 }
 
 // Resolve chooses one of the versions of a setting that was changed on several nodes independently.

@@ -74,38 +74,24 @@ type RecoveryCodes struct {
 	Codes []string `json:"codes"`
 }
 
-// AccessManager controls network access: the web console's listener and the accounts.
-type AccessManager interface {
-	// Enable starts the web console and returns a new login link.
-	Enable(ctx context.Context, options ConsoleOptions) (ConsoleLink, error)
-	// Disable stops the web console and ends all sessions.
-	Disable(ctx context.Context) error
-	// Accounts lists the users and tokens.
-	Accounts() ([]Account, error)
-	// SetAccount creates an account, or replaces the account with the same name.
-	SetAccount(a Account) (Account, error)
-	// RemoveAccount removes the named user or token.
-	RemoveAccount(name string) error
-}
-
 func (b *Backend) enableWebConsole(r request, in ConsoleOptions) (ConsoleLink, error) {
-	return b.Gatekeeper.Enable(r.Context(), in)
+	return b.Access.Enable(r.Context(), in)
 }
 
 func (b *Backend) disableWebConsole(r request) (empty, error) {
-	return empty{}, b.Gatekeeper.Disable(r.Context())
+	return empty{}, b.Access.Disable(r.Context())
 }
 
 func (b *Backend) listAccounts(request) ([]Account, error) {
-	return b.Gatekeeper.Accounts()
+	return b.Access.Accounts()
 }
 
 func (b *Backend) setAccount(_ request, in Account) (Account, error) {
-	return b.Gatekeeper.SetAccount(in)
+	return b.Access.SetAccount(in)
 }
 
 func (b *Backend) removeAccount(r request) (empty, error) {
-	return empty{}, b.Gatekeeper.RemoveAccount(r.PathValue("name"))
+	return empty{}, b.Access.RemoveAccount(r.PathValue("name"))
 }
 
 // AccessClient is the client for the web console and account API.

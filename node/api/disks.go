@@ -53,15 +53,8 @@ type DiskMoveOptions struct {
 	Replica bool   `json:"replica,omitempty"` // move the disk's replica on the partner instead
 }
 
-// DiskMover relocates guest disks to other directories on the same host. onProgress may be called
-// frequently.
-type DiskMover interface {
-	// MoveDisk relocates a disk of the named guest.
-	MoveDisk(ctx context.Context, name, disk string, options DiskMoveOptions, onProgress func(DiskMove)) (DiskMove, error)
-}
-
 func (b *Backend) moveDisk(r request, options DiskMoveOptions, onProgress func(DiskMove)) (DiskMove, error) {
-	return b.DiskMover.MoveDisk(r.Context(), r.guest(), r.PathValue("disk"), options, onProgress)
+	return b.MoveDisk(r.Context(), r.guest(), r.PathValue("disk"), options, onProgress)
 }
 
 // MoveDisk relocates a guest's disk. It calls onProgress with each progress update, and finally
@@ -80,19 +73,12 @@ func (c *Client) MoveDisk(
 	return last, err
 }
 
-// DiskResizer enlarges disks.
-type DiskResizer interface {
-	// ResizeDisk enlarges a guest's disk. size is either the new size, such as "20G", or an
-	// increment, such as "+5G". force skips the free space check.
-	ResizeDisk(ctx context.Context, name, disk, size string, force bool) (VM, error)
-}
-
 type resizeRequest struct {
 	Size string `json:"size"`
 }
 
 func (b *Backend) resizeDisk(r request, in resizeRequest) (VM, error) {
-	return b.Resizer.ResizeDisk(r.Context(), r.guest(), r.PathValue("disk"), in.Size, r.flag("force"))
+	return b.Disks.ResizeDisk(r.Context(), r.guest(), r.PathValue("disk"), in.Size, r.flag("force"))
 }
 
 // ResizeDisk enlarges a guest's disk, either to a size such as "20G" or by an increment such as

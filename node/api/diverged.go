@@ -26,17 +26,8 @@ type DivergedExportProgress struct {
 	Exact bool `json:"exact"`
 }
 
-// DivergedDiskExporter exports diverged disks, the copy of a guest's disks that its former owner set aside
-// after a failover. If the node has retained only the blocks that differ from its replica, the
-// export rebuilds complete images.
-type DivergedDiskExporter interface {
-	// ExportKept writes the disks that this node set aside after a failover of the named guest to
-	// image files.
-	ExportKept(ctx context.Context, name string, options DivergedExportOptions, onProgress func(DivergedExportProgress)) (DivergedExportProgress, error)
-}
-
 func (b *Backend) exportDiverged(r request, options DivergedExportOptions, onProgress func(DivergedExportProgress)) (DivergedExportProgress, error) {
-	return b.KeptExporter.ExportKept(r.Context(), r.guest(), options, onProgress)
+	return b.Diverged.ExportKept(r.Context(), r.guest(), options, onProgress)
 }
 
 func (b *Backend) removeDiverged(r request) (empty, error) {
@@ -44,7 +35,7 @@ func (b *Backend) removeDiverged(r request) (empty, error) {
 	if err != nil {
 		return empty{}, Errorf(Usage, "epoch %q is not a number", r.PathValue("epoch"))
 	}
-	return empty{}, b.Machines.RemoveKept(r.Context(), r.guest(), epoch, r.flag("here"))
+	return empty{}, b.Diverged.RemoveKept(r.Context(), r.guest(), epoch, r.flag("here"))
 }
 
 // ExportKept writes the disks that a node set aside after a guest's failover to image files. It

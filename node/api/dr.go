@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"io"
 	"net/http"
 	"strings"
@@ -234,38 +233,10 @@ const (
 	DRRead      DRPurpose = "read" // list and read points
 )
 
-// DisasterRecovery replicates guests to another site. Where a call takes a site beside a guest, the site may be empty.
-type DisasterRecovery interface {
-	Status(ctx context.Context) (DRStatus, error)
-	Accept(ctx context.Context, source string, options DRAcceptOptions) (DRSource, error)
-	Seed(ctx context.Context, source string, options DRSeedOptions, onProgress func(DRProgress)) (DRProgress, error)
-	AddSite(ctx context.Context, site string, options DRSiteOptions) (DRSite, error)
-	// RemoveSite removes a site or a source. It deletes no point.
-	RemoveSite(ctx context.Context, site string) error
-	Enable(ctx context.Context, guest string, options DREnableOptions) (DRGuest, error)
-	Disable(ctx context.Context, guest, site string, options DRDisableOptions) error
-	Points(ctx context.Context, guest, site string) ([]DRPoint, error)
-	RemovePoints(ctx context.Context, guest, site string, options DRRemovePointsOptions) (DRRemovedPoints, error)
-	Test(ctx context.Context, guest, site string, options DRTestOptions, onProgress func(DRProgress)) (DRProgress, error)
-	Promote(ctx context.Context, guest, site string, options DRPromoteOptions, onProgress func(DRProgress)) (DRProgress, error)
-	Move(ctx context.Context, guest, site string, options DRMoveOptions, onProgress func(DRProgress)) (DRProgress, error)
-	// ConfirmNotPromoted lets the guest's next start pass if the other site does not answer.
-	ConfirmNotPromoted(ctx context.Context, guest string) error
-	// ServeSession speaks to a source until either side hangs up.
-	ServeSession(ctx context.Context, source string, purpose DRPurpose, guestUUID string, conn io.ReadWriteCloser)
-	// NodeFor returns the node that is responsible for a guest, or the one that has its points.
-	NodeFor(guest, site string, needsPoints bool) string
-}
-
 // AttachOptions name a stored disk that is attached to a guest, read-only.
 type AttachOptions struct {
 	From string `json:"from"` // SNAPSHOT, GUEST/SNAPSHOT, or the ID of a snapshot, backup or recovery point; then :DISK, unless it has one
 	Name string `json:"name,omitempty"`
-}
-
-// DiskAttacher attaches stored disks.
-type DiskAttacher interface {
-	Attach(ctx context.Context, guest string, options AttachOptions) (VM, error)
 }
 
 // SourceCallerPrefix begins the Caller.User of a source, which has the role Replicate. No account can have such a name.
@@ -382,5 +353,5 @@ func (b *Backend) confirmNotPromoted(r request) (empty, error) {
 }
 
 func (b *Backend) attachDisk(r request, o AttachOptions) (VM, error) {
-	return b.Attacher.Attach(r.Context(), r.guest(), o)
+	return b.AttachDisk(r.Context(), r.guest(), o)
 }

@@ -53,7 +53,6 @@ type endpoint struct {
 	forwarded bool                                 // the request is forwarded to the node that owns the guest
 	longLived bool                                 // the response is a long-lived stream, which has its own concurrency limit
 	nodeFor   func(*Backend, *http.Request) string // the node to which the request is forwarded; may be nil
-	available func(*Backend) bool                  // reports whether a Backend implements the route; nil means always
 }
 
 // bodyType returns the reflect.Type of T. It returns nil for the placeholder type empty, which

@@ -64,14 +64,8 @@ type ExecResult struct {
 	Truncated    bool   `json:"truncated"` // the guest agent has dropped the end of the output
 }
 
-// GuestExecutor runs programs in guests.
-type GuestExecutor interface {
-	// Exec runs a program through the guest agent, and waits for its end. A program that fails is no error.
-	Exec(ctx context.Context, guestName string, options ExecOptions) (ExecResult, error)
-}
-
 func (b *Backend) exec(r request, options ExecOptions) (ExecResult, error) {
-	return b.Executor.Exec(r.Context(), r.guest(), options)
+	return b.Exec(r.Context(), r.guest(), options)
 }
 
 // Exec runs a program in a guest through its guest agent, and waits for its end.

@@ -1,8 +1,6 @@
 package api
 
-import (
-	"context"
-)
+import "context"
 
 // ExportedGuest describes the guest in an export file.
 type ExportedGuest struct {
@@ -18,9 +16,9 @@ type ExportedGuest struct {
 }
 
 // ImportExportProgress is the progress or result of an export or import. Its phases are those of
-// SnapshotWork, plus ExportWriting and ExportReading.
+// SnapshotProgress, plus ExportWriting and ExportReading.
 type ImportExportProgress struct {
-	SnapshotWork
+	SnapshotProgress
 	Path  string         `json:"path"`
 	Guest *ExportedGuest `json:"guest,omitempty"`
 	// Foreign is set instead of Guest if the guest comes from another hypervisor.
@@ -89,16 +87,8 @@ type ImportOptions struct {
 	Devices []string `json:"devices,omitempty"`
 }
 
-// Exporter exports guests to files and imports guests from files.
-type Exporter interface {
-	// ExportGuest writes a guest to a file or a block device of this node.
-	ExportGuest(ctx context.Context, vm string, options ExportOptions, onProgress func(ImportExportProgress)) (ImportExportProgress, error)
-	// ImportGuest creates a guest from a file or a running machine.
-	ImportGuest(ctx context.Context, options ImportOptions, onProgress func(ImportExportProgress)) (ImportExportProgress, error)
-}
-
 func (b *Backend) exportGuest(r request, options ExportOptions, onProgress func(ImportExportProgress)) (ImportExportProgress, error) {
-	return b.Exporter.ExportGuest(r.Context(), r.guest(), options, onProgress)
+	return b.ExportGuest(r.Context(), r.guest(), options, onProgress)
 }
 
 func (b *Backend) importGuest(r request, options ImportOptions, onProgress func(ImportExportProgress)) (ImportExportProgress, error) {
@@ -108,7 +98,7 @@ func (b *Backend) importGuest(r request, options ImportOptions, onProgress func(
 	} else if AsError(err).Code != NotFound { // the import reports a missing file
 		return ImportExportProgress{}, err
 	}
-	return b.Exporter.ImportGuest(r.Context(), options, onProgress)
+	return b.ImportGuest(r.Context(), options, onProgress)
 }
 
 // ExportGuest writes a guest of this node to a file. It calls onProgress with each progress update,

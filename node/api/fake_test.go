@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"iter"
-	"log/slog"
 	"net"
 	"net/http"
 	"path/filepath"
@@ -15,8 +14,18 @@ import (
 	"vmctl/vm/specs"
 )
 
-// fakeBackend records the calls that it receives and returns preset results.
+// fakeBackend records the calls that it receives and returns preset results. A call that it lacks panics.
 type fakeBackend struct {
+	GuestCreator
+	GuestEditor
+	PendingChangeManager
+	PowerController
+	DiskEditor
+	DivergedDiskManager
+	ClusterManager
+	MaintenanceManager
+	StatusReporter
+
 	mu    sync.Mutex
 	calls []string
 
@@ -30,8 +39,8 @@ type fakeBackend struct {
 	ended   chan struct{} // closed when a followed event stream ends
 	block   chan struct{} // if not nil, Act blocks on this channel
 
-	verifier ReplicaVerifier
-	migrator Migrator
+	verifier *fakeVerifier
+	migrator *fakeMigrator
 }
 
 func (f *fakeBackend) record(format string, args ...any) {
@@ -71,9 +80,9 @@ func (f *fakeBackend) Show(_ context.Context, name string) (VM, error) {
 	return f.vm, f.err
 }
 
-func (f *fakeBackend) Remove(_ context.Context, name string, force bool) error {
+func (f *fakeBackend) Remove(_ context.Context, name string, force bool) (GuestRemovalResult, error) {
 	f.record("remove %s %t", name, force)
-	return f.err
+	return GuestRemovalResult{}, f.err
 }
 
 func (f *fakeBackend) RemoveKept(_ context.Context, name string, epoch uint64, localOnly bool) error {
@@ -111,7 +120,7 @@ func (f *fakeBackend) SerialLog(_ context.Context, name string) (string, error) 
 	return f.log, f.err
 }
 
-func (f *fakeBackend) Promote(_ context.Context, name string, off bool) (VM, error) {
+func (f *fakeBackend) PromoteWithHostsOff(_ context.Context, name string, off bool, _ []string) (VM, error) {
 	f.record("promote %s %t", name, off)
 	return f.vm, f.err
 }
@@ -180,7 +189,7 @@ func (f *fakeBackend) NotifyTest(context.Context) ([]NotifyTest, error) {
 	return []NotifyTest{{Target: "syslog", OK: true}}, f.err
 }
 
-func (f *fakeBackend) Status(context.Context) (Status, error) {
+func (f *fakeBackend) Overview(context.Context) (Status, error) {
 	f.record("status")
 	return Status{Summary: "fine"}, f.err
 }
@@ -221,6 +230,33 @@ func (f *fakeBackend) Route(name string) (http.RoundTripper, error) {
 	return f.route(name)
 }
 
+func (*fakeBackend) GuestName(nameOrUUID string) string { return nameOrUUID }
+
+func (*fakeBackend) PeerNames() []string { return nil }
+
+func (*fakeBackend) RouteToNode(name string) (http.RoundTripper, error) {
+	return nil, Errorf(NotFound, "no node is named %q", name)
+}
+
+func (*fakeBackend) FindTakeover(context.Context, string) (owner, replicaNode string) { return "", "" }
+
+func (*fakeBackend) TakeOverForCommand(context.Context, string) (bool, error) { return false, nil }
+
+func (*fakeBackend) StoredJobs(bool) []Job { return nil }
+
+func (*fakeBackend) AbandonJob(string) (bool, error) { return false, nil }
+
+// backend returns a Backend whose services are f.
+func (f *fakeBackend) backend() *Backend {
+	b := panickingBackend()
+	b.Router, b.Viewer, b.Creator, b.Editor, b.Pending, b.Power, b.Disks, b.Diverged = f, f, f, f, f, f, f, f
+	b.Membership, b.Tiebreaker, b.Drainer, b.Status = f, f, f, f
+	b.RemoveGuest, b.Migrate, b.MoveDisk, b.VerifyReplica = f.Remove, f.Migrate, f.MoveDisk, f.verifier.Verify
+	b.DescribeCluster, b.TestNotifications = f.Cluster, f.NotifyTest
+	b.WithPeerListener = func(_ string, enter func() error) error { return enter() }
+	return b
+}
+
 // serve serves the API of f on a new unix socket and returns the socket's path.
 func serve(t *testing.T, f *fakeBackend) string {
 	t.Helper()
@@ -235,12 +271,8 @@ func serveAt(t *testing.T, f *fakeBackend, socket string) (stop func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	backend := &Backend{
-		Node: "a", Machines: f, Operator: f, Clusters: f, Witnesses: f, Thirds: f, Observer: f, Hosts: f, Router: f,
-		Verifier: f.verifier, Migrator: f, Resizer: f, DiskMover: f, Log: slog.New(slog.DiscardHandler),
-	}
 	ctx, cancel := context.WithCancel(t.Context())
-	server := &http.Server{Handler: backend.Handler(), BaseContext: func(net.Listener) context.Context { return ctx }}
+	server := &http.Server{Handler: f.backend().Handler(), BaseContext: func(net.Listener) context.Context { return ctx }}
 	done := make(chan struct{})
 	go func() { defer close(done); _ = server.Serve(listener) }()
 	stop = sync.OnceFunc(func() { cancel(); server.Close(); <-done })

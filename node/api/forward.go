@@ -54,11 +54,11 @@ func (b *Backend) forwardToOwner(local http.HandlerFunc) http.HandlerFunc {
 func (b *Backend) forwardToChosen(choose func(*Backend, *http.Request) string, local http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		node := choose(b, r)
-		if r.Header.Get(forwardedHeader) != "" || node == "" || node == b.Node || b.Peers == nil {
+		if r.Header.Get(forwardedHeader) != "" || node == "" || node == b.Node {
 			local(w, r)
 			return
 		}
-		route := func() (http.RoundTripper, error) { return b.Peers.RouteToNode(node) }
+		route := func() (http.RoundTripper, error) { return b.Router.RouteToNode(node) }
 		if peer, err := route(); err != nil {
 			b.writeError(w, r, err)
 		} else {
@@ -156,23 +156,15 @@ func watchRoute(ctx context.Context, route func() (http.RoundTripper, error), ca
 // NodeHeader names the node that must serve a request, whichever node receives it.
 const NodeHeader = "Vmctl-Node"
 
-// PeerRouter reaches the agents of the other nodes.
-type PeerRouter interface {
-	// PeerNames lists the other nodes.
-	PeerNames() []string
-	// RouteToNode returns a transport to another node, or an error if it is unknown or unreachable.
-	RouteToNode(name string) (http.RoundTripper, error)
-}
-
 func (b *Backend) forwardToNode(local http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		name := r.Header.Get(NodeHeader)
-		if name == "" || name == b.Node || b.Peers == nil {
+		if name == "" || name == b.Node {
 			r.Header.Del(NodeHeader) // the request may still be forwarded to a guest's owner
 			local.ServeHTTP(w, r)
 			return
 		}
-		peer, err := b.Peers.RouteToNode(name)
+		peer, err := b.Router.RouteToNode(name)
 		if err != nil {
 			b.writeError(w, r, err)
 			return
@@ -180,7 +172,7 @@ func (b *Backend) forwardToNode(local http.Handler) http.Handler {
 		proxy := b.proxy(peer)
 		proxy.Rewrite = func(p *httputil.ProxyRequest) { p.SetURL(&url.URL{Scheme: "http", Host: "peer"}) }
 		SuperviseUpload(func(w http.ResponseWriter, r *http.Request) {
-			b.forward(w, r, proxy, "node "+name, func() (http.RoundTripper, error) { return b.Peers.RouteToNode(name) })
+			b.forward(w, r, proxy, "node "+name, func() (http.RoundTripper, error) { return b.Router.RouteToNode(name) })
 		})(w, r)
 	})
 }
@@ -190,15 +182,10 @@ func NewClientWithTransport(name string, transport http.RoundTripper) *Client {
 	return newClient(name, transport)
 }
 
-// OnNode returns a client whose calls are served by the named node. It fails if the agent cannot reach that
-// node, or is too old to forward calls and would serve them itself.
+// OnNode returns a client whose calls are served by the named node. It fails if the agent cannot reach that node.
 func (c *Client) OnNode(ctx context.Context, nodeName string) (*Client, error) {
 	addressed := *c
 	addressed.node = nodeName
-	status, err := addressed.HA(ctx)
-	if err == nil && status.Node != nodeName {
-		err = Errorf(Conflict, "the agent of node %s cannot forward calls to node %s", status.Node, nodeName).
-			WithHint("Upgrade vmctl, or run the command on %s.", nodeName)
-	}
+	_, err := addressed.HA(ctx)
 	return &addressed, err
 }

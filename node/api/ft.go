@@ -1,8 +1,6 @@
 package api
 
-import (
-	"context"
-)
+import "context"
 
 // OutputBufferingMeasurement is the progress or result of measuring the overhead of protection level ft, which
 // buffers ("holds") a guest's network output until the partner has the next checkpoint. Before is the
@@ -53,18 +51,8 @@ type OutputBufferingMeasureOptions struct {
 	Seconds float64 `json:"seconds"`
 }
 
-// OutputBufferingMeasurer is the part of the API that measures the overhead of buffering a guest's network output,
-// as protection level ft does.
-type OutputBufferingMeasurer interface {
-	// TryHeld turns on the network output buffering of level ft for a limited time, measures its
-	// overhead and recommends a protection level.
-	TryHeld(
-		ctx context.Context, name string, options OutputBufferingMeasureOptions, onProgress func(OutputBufferingMeasurement),
-	) (OutputBufferingMeasurement, error)
-}
-
 func (b *Backend) measureFT(r request, options OutputBufferingMeasureOptions, onProgress func(OutputBufferingMeasurement)) (OutputBufferingMeasurement, error) {
-	return b.Holder.TryHeld(r.Context(), r.guest(), options, onProgress)
+	return b.MeasureFT(r.Context(), r.guest(), options, onProgress)
 }
 
 // TryHeld buffers a guest's output for a limited time and measures the overhead. It calls

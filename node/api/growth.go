@@ -38,49 +38,26 @@ type EtcdStatus struct {
 	Problem string   `json:"problem,omitempty"` // why changes of the cluster are impossible
 }
 
-// ClusterGrower is the part of the API for clusters of more than two nodes.
-type ClusterGrower interface {
-	Grow(ctx context.Context, options GrowOptions) (Cluster, error)
-	Shrink(ctx context.Context) (Cluster, error)
-	Rebuild(ctx context.Context, options RebuildOptions) (Cluster, error)
-	// RemoveNode expels a node. confirmOff is needed if the node is unreachable.
-	RemoveNode(ctx context.Context, node string, confirmOff bool) (Cluster, error)
-	SetOptions(ctx context.Context, options ClusterOptions) (Cluster, error)
-}
-
-// ClusterPromoter fails a guest of a grown cluster over by hand.
-type ClusterPromoter interface {
-	// PromoteWithHostsOff is like Promote, and names further nodes that the user has confirmed to be powered off.
-	PromoteWithHostsOff(ctx context.Context, guestName string, confirmPeerOff bool, off []string) (VM, error)
-	// PromoteAcceptingLoss is like PromoteWithHostsOff, but also promotes a damaged replica.
-	PromoteAcceptingLoss(ctx context.Context, guestName string, confirmPeerOff bool, off []string) (VM, error)
-}
-
-// OthersUsageReporter reports the resource counters of all other nodes that answer.
-type OthersUsageReporter interface {
-	OthersUsage(ctx context.Context) []NodeUsage
-}
-
 func (b *Backend) growCluster(r request, in GrowOptions) (Cluster, error) {
-	return b.Grower.Grow(r.Context(), in)
+	return b.Membership.Grow(r.Context(), in)
 }
 
-func (b *Backend) shrinkCluster(r request) (Cluster, error) { return b.Grower.Shrink(r.Context()) }
+func (b *Backend) shrinkCluster(r request) (Cluster, error) { return b.Membership.Shrink(r.Context()) }
 
 func (b *Backend) rebuildCluster(r request, in RebuildOptions) (Cluster, error) {
-	return b.Grower.Rebuild(r.Context(), in)
+	return b.Membership.Rebuild(r.Context(), in)
 }
 
 func (b *Backend) removeNode(r request) (Cluster, error) {
-	return b.Grower.RemoveNode(r.Context(), r.query("name"), r.flag("confirm_off"))
+	return b.Membership.RemoveNode(r.Context(), r.query("name"), r.flag("confirm_off"))
 }
 
 func (b *Backend) setClusterOptions(r request, in ClusterOptions) (Cluster, error) {
-	return b.Grower.SetOptions(r.Context(), in)
+	return b.Membership.SetOptions(r.Context(), in)
 }
 
 func (b *Backend) showOthersUsage(r request) ([]NodeUsage, error) {
-	return append([]NodeUsage{}, b.OthersMeasurer.OthersUsage(r.Context())...), nil
+	return append([]NodeUsage{}, b.Usage.OthersUsage(r.Context())...), nil
 }
 
 // Grow turns a pair into a cluster that more nodes can join.

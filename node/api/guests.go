@@ -5,14 +5,13 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"slices"
-	"strings"
+	"time"
 
 	"vmctl/vm/specs"
 )
 
 func (b *Backend) listVMs(r request) ([]VM, error) {
-	return b.Machines.List(r.Context())
+	return b.Viewer.List(r.Context())
 }
 
 func (b *Backend) createVM(r request) (VM, error) {
@@ -24,47 +23,22 @@ func (b *Backend) createVM(r request) (VM, error) {
 	if err != nil {
 		return VM{}, err
 	}
-	if r.Header.Get(StartHeader) != "" && b.Launcher != nil {
-		return b.Launcher.CreateAndStart(r.Context(), spec, r.flag("force"))
+	if r.Header.Get(StartHeader) != "" {
+		return b.CreateAndStart(r.Context(), spec, r.flag("force"))
 	}
-	return b.Machines.Create(r.Context(), spec, r.flag("force"))
+	return b.Creator.Create(r.Context(), spec, r.flag("force"))
 }
 
 // StartHeader, with any value, has a new guest started by the operation that creates it.
 const StartHeader = "Vmctl-Start"
 
-// GuestLauncher creates and starts a guest in one operation.
-type GuestLauncher interface {
-	CreateAndStart(ctx context.Context, spec specs.Spec, force bool) (VM, error)
-}
-
 // CreateAndStart creates a guest and starts it. A guest that fails to start remains created.
 func (c *Client) CreateAndStart(ctx context.Context, guestSpec []byte) (VM, error) {
-	created, err := c.sendSpec(ctx, http.MethodPost, "/v1/vms"+c.query(nil), guestSpec, http.Header{StartHeader: {"1"}})
-	if err != nil || created.Run {
-		return created, err
-	}
-	v, err := c.Act(ctx, created.Name, Start, 0) // release 0.3.0 ignores the header
-	if err != nil {
-		return v, CreatedButNotStarted(created, err)
-	}
-	v.Warnings = append(created.Warnings, slices.DeleteFunc(v.Warnings, func(text string) bool { return slices.Contains(created.Warnings, text) })...)
-	return v, nil
-}
-
-// CreatedButNotStarted adds to the error of a new guest's start that the guest exists, and the warnings of its creation.
-func CreatedButNotStarted(created VM, err error) error {
-	e := *AsError(err)
-	e.Hint += fmt.Sprintf(" The guest %s was created: `vmctl vm start %[1]s` tries to start it again, `vmctl vm rm %[1]s` removes it.", created.Name)
-	for _, warning := range created.Warnings {
-		e.Hint += "\nwarning: " + warning
-	}
-	e.Hint = strings.TrimSpace(e.Hint)
-	return &e
+	return c.sendSpec(ctx, http.MethodPost, "/v1/vms"+c.query(nil), guestSpec, http.Header{StartHeader: {"1"}})
 }
 
 func (b *Backend) showVM(r request) (VM, error) {
-	return b.Machines.Show(r.Context(), r.guest())
+	return b.Viewer.Show(r.Context(), r.guest())
 }
 
 func (b *Backend) updateVM(r request) (VM, error) {
@@ -72,7 +46,28 @@ func (b *Backend) updateVM(r request) (VM, error) {
 	if err != nil {
 		return VM{}, err
 	}
-	return b.Machines.Change(r.Context(), r.guest(), body, r.flag("force"))
+	return b.Editor.Change(r.Context(), r.guest(), body, r.flag("force"))
+}
+
+// LifecycleOperation is a lifecycle operation on a guest.
+type LifecycleOperation string
+
+// Lifecycle operations. Stop requests a graceful shutdown and kills the guest after a timeout. Kill
+// powers the guest off immediately. Reboot is a Stop and a Start, with the pending changes in between.
+const (
+	Start   LifecycleOperation = "start"
+	Stop    LifecycleOperation = "stop"
+	Reboot  LifecycleOperation = "reboot"
+	Kill    LifecycleOperation = "kill"
+	Reset   LifecycleOperation = "reset"
+	Pause   LifecycleOperation = "pause"
+	Unpause LifecycleOperation = "unpause"
+)
+
+// LifecycleOptions holds the parameters of a guest's start, stop or other lifecycle operation.
+type LifecycleOptions struct {
+	Bound time.Duration // how long Stop waits for a clean shutdown before it kills the guest; 0 means the guest's stop timeout
+	Force bool          // start the guest even if one node alone could then not run all protected guests
 }
 
 // lifecycle returns the handler of a lifecycle operation.
@@ -82,7 +77,7 @@ func lifecycle(verb LifecycleOperation) func(*Backend, request) (VM, error) {
 		if err != nil {
 			return VM{}, err
 		}
-		return b.Operator.Act(r.Context(), r.guest(), verb, LifecycleOptions{Bound: timeout, Force: r.flag("force")})
+		return b.Pending.Act(r.Context(), r.guest(), verb, LifecycleOptions{Bound: timeout, Force: r.flag("force")})
 	}
 }
 
@@ -118,21 +113,6 @@ func (p SpecPreview) RestartBlocker(force bool) string {
 	return cmp.Or(p.CannotStart, p.MissingDevices, p.CannotRestart)
 }
 
-// GuestEditor renames guests and previews changes.
-type GuestEditor interface {
-	// Rename renames a guest, which may be running.
-	Rename(ctx context.Context, guestName, newName string) (VM, error)
-	// Preview validates a patch for an existing guest, or the spec of a new one. It changes nothing, and does
-	// not check capacity, or whether the pools, devices and guests that the spec names exist.
-	Preview(ctx context.Context, guestName string, spec []byte) (SpecPreview, error)
-}
-
-// GuestCloner clones guests.
-type GuestCloner interface {
-	// CloneGuest creates a guest with a copy of another guest's current disks.
-	CloneGuest(ctx context.Context, guestName string, options CloneOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error)
-}
-
 func (b *Backend) renameVM(r request, options RenameOptions) (VM, error) {
 	return b.Editor.Rename(r.Context(), r.guest(), options.Name)
 }
@@ -142,7 +122,7 @@ func (b *Backend) previewVM(r request) (SpecPreview, error) {
 	if err != nil {
 		return SpecPreview{}, err
 	}
-	return b.Editor.Preview(r.Context(), r.guest(), body)
+	return b.Creator.Preview(r.Context(), r.guest(), body)
 }
 
 func (b *Backend) cloneVM(r request, options CloneOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error) {
@@ -171,14 +151,8 @@ type LoginStatus struct {
 	Reason string `json:"reason,omitempty"` // why SSH is false
 }
 
-// LoginProber tells whether a guest has booted far enough for a login.
-type LoginProber interface {
-	// LoginStatus probes a guest without sending it any input.
-	LoginStatus(ctx context.Context, guestName string) (LoginStatus, error)
-}
-
 func (b *Backend) showLoginStatus(r request) (LoginStatus, error) {
-	return b.Logins.LoginStatus(r.Context(), r.guest())
+	return b.Status.LoginStatus(r.Context(), r.guest())
 }
 
 // LoginStatus says how a user can log in to a guest.
@@ -186,34 +160,18 @@ func (c *Client) LoginStatus(ctx context.Context, guestName string) (out LoginSt
 	return out, c.callVM(ctx, http.MethodGet, "vms", guestName, "/login", nil, &out)
 }
 
-// GuestRemover may be implemented in addition to GuestManager, to report which files the removal of a guest
-// deleted.
-type GuestRemover interface {
-	// RemoveVM is like GuestManager.Remove, but also returns a report.
-	RemoveVM(ctx context.Context, name string, force bool) (GuestRemovalResult, error)
-}
-
 func (b *Backend) removeVM(r request) (GuestRemovalResult, error) {
-	if remover, ok := b.Machines.(GuestRemover); ok {
-		return remover.RemoveVM(r.Context(), r.guest(), r.flag("force"))
-	}
-	return GuestRemovalResult{}, b.Machines.Remove(r.Context(), r.guest(), r.flag("force"))
+	return b.RemoveGuest(r.Context(), r.guest(), r.flag("force"))
 }
 
-// RemoveVM is like Remove, but also returns a report. Older agents return an empty report.
+// RemoveVM is like Remove, but also returns a report.
 func (c *Client) RemoveVM(ctx context.Context, guestName string, force bool) (out GuestRemovalResult, err error) {
 	err = c.callVM(ctx, http.MethodDelete, "vms", guestName, fmt.Sprintf("?force=%t", force), nil, &out)
 	return out, err
 }
 
-// ReplicaVerifier compares a guest's replica with the owner's copy. onProgress may be called frequently.
-type ReplicaVerifier interface {
-	// Verify compares the replica of the named guest and repairs any differences.
-	Verify(ctx context.Context, name string, onProgress func(ReplicaVerification)) (ReplicaVerification, error)
-}
-
 func (b *Backend) verify(r request, _ empty, onProgress func(ReplicaVerification)) (ReplicaVerification, error) {
-	return b.Verifier.Verify(r.Context(), r.guest(), onProgress)
+	return b.VerifyReplica(r.Context(), r.guest(), onProgress)
 }
 
 // Verify compares a guest's replica with the owner's disks and repairs any differences. It calls

@@ -16,31 +16,16 @@ type GuestTuningResult struct {
 	Steps []tune.StepResult `json:"steps"`
 }
 
-// DeviceManager adds and removes the disks and NICs of guests, including running guests.
-type DeviceManager interface {
-	// AddDisk attaches a disk to a guest.
-	AddDisk(ctx context.Context, name string, d specs.Disk, force bool) (VM, error)
-	// RemoveDisk detaches a disk. The disk's file is deleted only if deleteFile is set.
-	RemoveDisk(ctx context.Context, name, disk string, deleteFile bool) (VM, error)
-	// AddNIC attaches a NIC to a guest.
-	AddNIC(ctx context.Context, name string, n specs.NIC, force bool) (VM, error)
-	// RemoveNIC removes a NIC, identified by its MAC address or its position in the spec.
-	RemoveNIC(ctx context.Context, name, nic string) (VM, error)
-	// Tune adapts an imported Linux guest to QEMU, by running a script in it through the QEMU
-	// guest agent. If dryRun is true, it only reports the changes that it would make.
-	Tune(ctx context.Context, name string, dryRun bool) (GuestTuningResult, error)
-}
-
 func (b *Backend) addDisk(r request) (VM, error) {
 	disk, err := b.readDisk(r)
 	if err != nil {
 		return VM{}, err
 	}
-	return b.Fitter.AddDisk(r.Context(), r.guest(), disk, r.flag("force"))
+	return b.Disks.AddDisk(r.Context(), r.guest(), disk, r.flag("force"))
 }
 
 func (b *Backend) removeDisk(r request) (VM, error) {
-	return b.Fitter.RemoveDisk(r.Context(), r.guest(), r.PathValue("disk"), r.flag("delete"))
+	return b.Disks.RemoveDisk(r.Context(), r.guest(), r.PathValue("disk"), r.flag("delete"))
 }
 
 func (b *Backend) addNIC(r request) (VM, error) {
@@ -48,15 +33,15 @@ func (b *Backend) addNIC(r request) (VM, error) {
 	if err != nil {
 		return VM{}, err
 	}
-	return b.Fitter.AddNIC(r.Context(), r.guest(), spec.NICs[0], r.flag("force"))
+	return b.Editor.AddNIC(r.Context(), r.guest(), spec.NICs[0], r.flag("force"))
 }
 
 func (b *Backend) removeNIC(r request) (VM, error) {
-	return b.Fitter.RemoveNIC(r.Context(), r.guest(), r.PathValue("nic"))
+	return b.Editor.RemoveNIC(r.Context(), r.guest(), r.PathValue("nic"))
 }
 
 func (b *Backend) tune(r request) (GuestTuningResult, error) {
-	return b.Fitter.Tune(r.Context(), r.guest(), r.flag("dry_run"))
+	return b.Editor.Tune(r.Context(), r.guest(), r.flag("dry_run"))
 }
 
 // readSpecItem parses the request body, which describes one disk or NIC. It returns a spec with

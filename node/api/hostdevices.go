@@ -47,18 +47,6 @@ type GuestDevice struct {
 	Problem  string `json:"problem,omitempty"` // why the running guest lacks the device
 }
 
-// HostDeviceManager manages device mappings. With localOnly, a method checks only this node's hardware.
-type HostDeviceManager interface {
-	// ListDevices lists the mappings and whether their hardware is present.
-	ListDevices(ctx context.Context, localOnly bool) ([]HostDevice, error)
-	// ScanDevices lists the hardware that is plugged in.
-	ScanDevices(ctx context.Context, localOnly bool) (DeviceScan, error)
-	// AddDevice adds or changes a mapping.
-	AddDevice(ctx context.Context, options HostDeviceOptions, localOnly bool) (HostDevice, error)
-	// RemoveDevice removes a name that no guest uses.
-	RemoveDevice(ctx context.Context, name string) error
-}
-
 func (b *Backend) listDevices(r request) ([]HostDevice, error) {
 	return b.HostDevices.ListDevices(r.Context(), r.fromPeer())
 }

@@ -17,17 +17,7 @@ import (
 	"vmctl/vm/specs"
 )
 
-// ImageLibrary finds images on all nodes of the cluster.
-type ImageLibrary interface {
-	// AllImages lists the images of the nodes that answer.
-	AllImages(ctx context.Context) ([]Image, error)
-	// FindImage returns the newest image of that name, preferably on this node.
-	FindImage(ctx context.Context, name string) (Image, error)
-	// CopyImage copies another node's image to this one, and returns its path here.
-	CopyImage(ctx context.Context, image Image) (path string, err error)
-}
-
-// AllImages lists the images of all nodes that answer. An older agent lists only its own, without Node.
+// AllImages lists the images of all nodes that answer.
 func (c *Client) AllImages(ctx context.Context) (out []Image, err error) {
 	return out, c.call(ctx, http.MethodGet, "/v1/images?all=true", nil, &out)
 }
@@ -41,7 +31,7 @@ func IsImageName(text string) bool {
 func (i Image) HasName(name string) bool { return i.Name == name || filepath.Base(i.Path) == name }
 
 // ImageFallbackHeader has a URL-encoded path of the request that the user gave as a bare name. If the serving node has no
-// such file, it uses the image of that name. Only that node can tell, and an older one still gets the path that it needs.
+// such file, it uses the image of that name. Only that node can tell.
 const ImageFallbackHeader = "Vmctl-Image-Fallback"
 
 type imageFallbackKey struct{}
@@ -69,7 +59,7 @@ func (r request) namesImage(value string) bool {
 // imagePath returns the path on this node for an image's name, and any other value unchanged. A preview copies nothing,
 // and gets "" for an image of another node.
 func (b *Backend) imagePath(r request, value string) (string, error) {
-	if b.Library == nil || !r.namesImage(value) {
+	if !r.namesImage(value) {
 		return value, nil
 	}
 

@@ -35,18 +35,8 @@ type ImageDownloadProgress struct {
 	Image      *Image `json:"image,omitempty"`
 }
 
-// ImageCacheManager manages this node's image cache.
-type ImageCacheManager interface {
-	// FetchImage downloads an image, unless the image is already cached.
-	FetchImage(ctx context.Context, options ImageOptions, onProgress func(ImageDownloadProgress)) (ImageDownloadProgress, error)
-	// ListImages lists the cached images.
-	ListImages(ctx context.Context) ([]Image, error)
-	// RemoveImage deletes an image, identified by its name or URL.
-	RemoveImage(ctx context.Context, name string) error
-}
-
 func (b *Backend) listImages(r request) ([]Image, error) {
-	if r.flag("all") && b.Library != nil {
+	if r.flag("all") {
 		return b.Library.AllImages(r.Context())
 	}
 	return b.Images.ListImages(r.Context())
@@ -87,14 +77,8 @@ func IsUpload(r *http.Request) bool {
 	return r.Method == http.MethodPut && (r.URL.Path == uploadPath || r.URL.Path == packageUploadPath)
 }
 
-// ImageUploader receives files.
-type ImageUploader interface {
-	// UploadImage stores a disk image, ISO image or export file. size is -1 if it is unknown.
-	UploadImage(ctx context.Context, name string, size int64, content io.Reader) (Image, error)
-}
-
 func (b *Backend) uploadImage(r request) (Image, error) {
-	return b.Uploader.UploadImage(r.Context(), r.query("name"), r.ContentLength, &uploadReader{request: r.Request})
+	return b.Images.UploadImage(r.Context(), r.query("name"), r.ContentLength, &uploadReader{request: r.Request})
 }
 
 // uploadReader reports how much of a request's body has arrived as the progress of its job.

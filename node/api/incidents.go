@@ -133,14 +133,6 @@ const (
 	OutcomeNotStarted = "not-started"
 )
 
-// IncidentReporter is the part of the API that sums up the alarms and events of all nodes.
-type IncidentReporter interface {
-	// Overview is like StatusReporter.Status, with the health, alarms and incidents of the site.
-	Overview(ctx context.Context) (Status, error)
-	// Failovers returns the failovers to the reachable nodes, newest first.
-	Failovers(ctx context.Context, since time.Time) ([]Failover, error)
-}
-
 func (b *Backend) listFailovers(r request) ([]Failover, error) {
 	var since time.Time
 	if text := r.query("since"); text != "" {
@@ -150,7 +142,7 @@ func (b *Backend) listFailovers(r request) ([]Failover, error) {
 		}
 		since = parsed
 	}
-	return b.Incidents.Failovers(r.Context(), since)
+	return b.Status.Failovers(r.Context(), since)
 }
 
 // Failovers returns the failovers after a time, newest first.

@@ -29,14 +29,6 @@ type Job struct {
 	Progress  float64 `json:"progress"` // of the phase, 0 to 1
 }
 
-// StoredJobManager knows the operations that have outlasted their requests.
-type StoredJobManager interface {
-	// StoredJobs lists those of this node and, with ofUnreachable, those of guests whose owner does not answer.
-	StoredJobs(ofUnreachable bool) []Job
-	// AbandonJob drops one at whatever step it is, and reports whether this node has it.
-	AbandonJob(id string) (found bool, _ error)
-}
-
 // JobList tracks the running jobs of one node. It is safe for concurrent use. A nil JobList tracks nothing.
 type JobList struct {
 	mu       sync.Mutex
@@ -63,9 +55,6 @@ func (l *JobList) Track(ctx context.Context, summary, guestName string) (_ conte
 }
 
 func (l *JobList) track(ctx context.Context, summary, guestName string, role AccountRole) (_ context.Context, done func()) {
-	if l == nil {
-		return ctx, func() {}
-	}
 	caller, _ := ctx.Value(callerKey{}).(Caller)
 	job := &runningJob{role: role, Job: Job{
 		ID: operation.NewJobID(), Operation: summary, VM: guestName,
@@ -153,12 +142,7 @@ func (b *Backend) asJob(summary string, role AccountRole, next http.HandlerFunc)
 		if r.Header.Get(DetachHeader) != "" {
 			ctx = context.WithoutCancel(ctx)
 		}
-		guestName := r.PathValue("vm")
-		if b.GuestName != nil {
-			guestName = b.GuestName(guestName)
-		}
-
-		ctx, done := b.Jobs.track(ctx, summary, guestName, role)
+		ctx, done := b.Jobs.track(ctx, summary, b.Router.GuestName(r.PathValue("vm")), role)
 		defer done()
 		b.recoverPanics(next).ServeHTTP(w, r.WithContext(ctx)) // within the job, so that a panic counts as its failure
 	}
@@ -166,13 +150,13 @@ func (b *Backend) asJob(summary string, role AccountRole, next http.HandlerFunc)
 
 // askPeers calls each other node that is reachable, unless the request came from one of them.
 func (b *Backend) askPeers(r request, call func(context.Context, *Client)) {
-	if r.fromPeer() || b.Peers == nil {
+	if r.fromPeer() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), showTimeout)
 	defer cancel()
-	for _, name := range b.Peers.PeerNames() {
-		if transport, err := b.Peers.RouteToNode(name); err == nil {
+	for _, name := range b.Router.PeerNames() {
+		if transport, err := b.Router.RouteToNode(name); err == nil {
 			call(ctx, NewRemoteClient(name, transport))
 		}
 	}
@@ -184,13 +168,10 @@ func (b *Backend) listJobs(r request) ([]Job, error) {
 		jobs = append(jobs, job.view(b.Node))
 	}
 	b.askPeers(r, func(ctx context.Context, peer *Client) {
-		more, _ := peer.Jobs(ctx) // an older node has no job list
+		more, _ := peer.Jobs(ctx) // a node that fails to answer is left out
 		jobs = append(jobs, more...)
 	})
-	if b.StoredJobs == nil {
-		return jobs, nil
-	}
-	for _, stored := range b.StoredJobs.StoredJobs(!r.fromPeer()) {
+	for _, stored := range b.Status.StoredJobs(!r.fromPeer()) {
 		if !slices.ContainsFunc(jobs, func(job Job) bool { return job.ID == stored.ID }) {
 			jobs = append(jobs, stored)
 		}
@@ -207,11 +188,11 @@ func (b *Backend) cancelJob(r request) (_ empty, err error) {
 			return empty{}, nil
 		}
 	}
-	if b.StoredJobs != nil {
-		if found, err := b.StoredJobs.AbandonJob(id); found {
-			return empty{}, err
-		}
+	found, err := b.Status.AbandonJob(id)
+	if found {
+		return empty{}, err
 	}
+
 	err = Errorf(NotFound, "no job with the ID %q is running", id).WithHint("`vmctl job ls` lists them.")
 	b.askPeers(r, func(ctx context.Context, peer *Client) {
 		if answer := peer.CancelJob(ctx, id); answer == nil || AsError(answer).Code == Conflict {

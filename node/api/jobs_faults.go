@@ -43,7 +43,7 @@ func faultIn(result any) string {
 		if len(result.Damaged) > 0 {
 			return "damaged snapshots: " + strings.Join(slices.Sorted(maps.Keys(result.Damaged)), ", ")
 		}
-	case Verification:
+	case ReplicaVerification:
 		if result.State == VerifyRepaired {
 			return "the replica differed from the guest and was repaired"
 		}

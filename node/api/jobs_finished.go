@@ -104,7 +104,7 @@ func (b *Backend) listFinishedJobs(r request) ([]FinishedJob, error) {
 		jobs = append(jobs, job)
 	}
 	b.askPeers(r, func(ctx context.Context, peer *Client) {
-		more, _ := peer.FinishedJobs(ctx) // release 0.4.0 keeps no history
+		more, _ := peer.FinishedJobs(ctx) // a node that fails to answer is left out
 		jobs = append(jobs, more...)
 	})
 

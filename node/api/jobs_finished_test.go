@@ -97,7 +97,7 @@ func TestJobThatLeavesWorkUndoneHasFailed(t *testing.T) {
 		{ClusterShutdownResult{Nodes: []ShutDownNode{{Guests: []ShutDownGuest{{VM: "db"}}}}}, JobDone},
 		{ClusterShutdownResult{Nodes: []ShutDownNode{{Problem: "it does not answer"}}}, JobFailed},
 		{SnapshotProgress{Damaged: map[string]string{"monday": "a chunk is missing"}}, JobFailed},
-		{Verification{State: VerifyRepaired}, JobFailed},
+		{ReplicaVerification{State: VerifyRepaired}, JobFailed},
 		{[]NotifyTest{{OK: true}, {Error: "refused"}}, JobFailed},
 	} {
 		b := panickingBackend()

@@ -6,9 +6,13 @@ import (
 	"testing"
 )
 
+type namingRouter struct{ Router }
+
+func (namingRouter) GuestName(uuid string) string { return "name of " + uuid }
+
 func TestJobNamesAGuestThatWasGivenByUUID(t *testing.T) {
 	backend := panickingBackend()
-	backend.GuestName = func(uuid string) string { return "name of " + uuid }
+	backend.Router = namingRouter{}
 	r := httptest.NewRequest(http.MethodPost, "/", nil)
 	r.SetPathValue("vm", "1234")
 	backend.asJob("start a guest", Operate, func(http.ResponseWriter, *http.Request) {})(httptest.NewRecorder(), r)

@@ -10,7 +10,7 @@ import (
 
 func TestJobs(t *testing.T) {
 	for _, detached := range []bool{false, true} {
-		backend := panickingBackend()
+		backend := new(fakeBackend).backend()
 		call := func(method, path string) (status int, jobs []Job) {
 			response := httptest.NewRecorder()
 			backend.Handler().ServeHTTP(response, httptest.NewRequest(method, path, nil))

@@ -35,17 +35,11 @@ type RevokeOptions struct {
 	WitnessToken string `json:"witness_token,omitempty"`
 }
 
-// KeyManager revokes and rotates the keys of the nodes.
-type KeyManager interface {
-	Revoke(ctx context.Context, options RevokeOptions) (Cluster, error)
-	RotateKeys(ctx context.Context) (Cluster, error)
-}
-
 func (b *Backend) revokeNode(r request, in RevokeOptions) (Cluster, error) {
-	return b.Keys.Revoke(r.Context(), in)
+	return b.Membership.Revoke(r.Context(), in)
 }
 
-func (b *Backend) rotateKeys(r request) (Cluster, error) { return b.Keys.RotateKeys(r.Context()) }
+func (b *Backend) rotateKeys(r request) (Cluster, error) { return b.Membership.RotateKeys(r.Context()) }
 
 // Revoke shuts out the host of a node.
 func (c *Client) Revoke(ctx context.Context, options RevokeOptions) (out Cluster, err error) {

@@ -60,7 +60,7 @@ func (l RequestQueues) For(r *http.Request) *throttle.RequestQueue {
 }
 
 // socketLanes returns the queues that limit concurrent calls on the agent's Unix socket. The queues
-// are long, because older CLI releases fail instead of retrying when a full queue rejects a call. A
+// are long, because a script that uses the socket directly may not retry a call that is rejected. A
 // single client that makes one call at a time is never delayed.
 func socketLanes() RequestQueues {
 	base := throttle.RequestQueueLimits{

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"iter"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -59,7 +58,7 @@ func TestClientRetriesWhenOverloaded(t *testing.T) {
 // numberedBackend serves the events 1 to last, and three guests.
 type numberedBackend struct {
 	StatusReporter
-	GuestManager
+	GuestViewer
 	last uint64
 }
 
@@ -76,20 +75,19 @@ func (numberedBackend) List(context.Context) ([]VM, error) {
 
 func numberedAgent(last uint64) http.Handler {
 	n := numberedBackend{last: last}
-	return (&Backend{Observer: n, Machines: n, Log: slog.New(slog.DiscardHandler)}).Handler()
+	backend := panickingBackend()
+	backend.Status, backend.Viewer = n, n
+	return backend.Handler()
 }
 
 func TestClientPagesEvents(t *testing.T) {
 	for _, test := range []struct {
 		events   uint64
-		older    bool // the agent ignores the after and limit parameters
 		requests int
-	}{{0, false, 1}, {eventPageSize, false, 2}, {2*eventPageSize + 1, false, 3}, {eventPageSize, true, 2}, {eventPageSize + 1, true, 1}} {
+	}{{0, 1}, {eventPageSize, 2}, {2*eventPageSize + 1, 3}} {
 		agent, requests, last := numberedAgent(test.events), 0, uint64(0)
 		client := newClient("agent", handlerTransport(func(w http.ResponseWriter, r *http.Request) {
-			if requests++; test.older {
-				r.URL.RawQuery = ""
-			}
+			requests++
 			agent.ServeHTTP(w, r)
 		}))
 		err := client.Events(t.Context(), EventFilter{}, func(e Event) error {

@@ -131,13 +131,6 @@ const (
 	MostLoadPoints    = 1500
 )
 
-// LoadHistoryReader returns historical load.
-type LoadHistoryReader interface {
-	// History returns the load of all nodes since the given time, with a resolution of the given
-	// number of points.
-	History(ctx context.Context, since time.Time, points int) (LoadHistory, error)
-}
-
 func (b *Backend) showLoadHistory(r request) (LoadHistory, error) {
 	since, points := time.Now().Add(-24*time.Hour), DefaultLoadPoints
 	var err error
@@ -151,7 +144,7 @@ func (b *Backend) showLoadHistory(r request) (LoadHistory, error) {
 			return LoadHistory{}, Errorf(Usage, "points: %q is not a number from 1 to %d", text, MostLoadPoints)
 		}
 	}
-	return b.Historian.History(r.Context(), since, points)
+	return b.LoadHistory(r.Context(), since, points)
 }
 
 // LoadClient is the client for load history, balancing and services.

@@ -56,18 +56,8 @@ type DrainedReplicas struct {
 	Stay  []UnmigratedGuest `json:"stay,omitempty"`
 }
 
-// ReplicaDrainer is a MaintenanceManager that can drain a node of its replicas too.
-type ReplicaDrainer interface {
-	// DrainWithReplicas turns maintenance on, and also waits until the replicas on this node have moved to others.
-	DrainWithReplicas(ctx context.Context) (MaintenanceResult, error)
-}
-
 func (b *Backend) drainWithReplicas(r request) (MaintenanceResult, error) {
-	drainer, ok := b.Hosts.(ReplicaDrainer)
-	if !ok {
-		return MaintenanceResult{}, Errorf(NotFound, "this agent cannot drain replicas")
-	}
-	return drainer.DrainWithReplicas(r.Context())
+	return b.Drainer.DrainWithReplicas(r.Context())
 }
 
 // DrainWithReplicas turns the node's maintenance mode on, and moves its replicas to other nodes too.

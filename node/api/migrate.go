@@ -1,8 +1,6 @@
 package api
 
-import (
-	"context"
-)
+import "context"
 
 // Migration is the progress or result of migrating a guest to another node.
 type Migration struct {
@@ -117,17 +115,11 @@ func (o *MigrationOptions) Check() error {
 	return nil
 }
 
-// Migrator migrates guests to another node. onProgress may be called frequently.
-type Migrator interface {
-	// Migrate migrates the named guest or, in a dry run, only checks that it can be migrated.
-	Migrate(ctx context.Context, name string, options MigrationOptions, onProgress func(Migration)) (Migration, error)
-}
-
 func (b *Backend) migrate(r request, options MigrationOptions, onProgress func(Migration)) (Migration, error) {
 	if err := RequireAdmin(r.Context(), "migrate "+r.guest()+": protect changes its protection level"); err != nil && options.Protect {
 		return Migration{}, err
 	}
-	return b.Migrator.Migrate(r.Context(), r.guest(), options, onProgress)
+	return b.Migrate(r.Context(), r.guest(), options, onProgress)
 }
 
 // Migrate migrates a guest to another node. It calls onProgress with each progress update, and finally

@@ -28,44 +28,38 @@ type (
 )
 
 func (b *Backend) showStatus(r request) (Status, error) {
-	if b.Incidents != nil {
-		return b.Incidents.Overview(r.Context())
-	}
-	return b.Observer.Status(r.Context())
+	return b.Status.Overview(r.Context())
 }
 
 func (b *Backend) showHA(r request) (HAStatus, error) {
-	return b.Observer.HA(r.Context())
+	return b.Status.HA(r.Context())
 }
 
 func (b *Backend) explainPlacement(r request) (FailoverExplanation, error) {
-	return b.Observer.Why(r.Context(), r.guest())
+	return b.Status.Why(r.Context(), r.guest())
 }
 
 func (b *Backend) promote(r request, in promoteRequest) (VM, error) {
 	if in.AcceptLoss {
-		return b.Promoter.PromoteAcceptingLoss(r.Context(), r.guest(), in.ConfirmPeerOff, in.ConfirmOff)
+		return b.Power.PromoteAcceptingLoss(r.Context(), r.guest(), in.ConfirmPeerOff, in.ConfirmOff)
 	}
-	if len(in.ConfirmOff) > 0 {
-		return b.Promoter.PromoteWithHostsOff(r.Context(), r.guest(), in.ConfirmPeerOff, in.ConfirmOff)
-	}
-	return b.Operator.Promote(r.Context(), r.guest(), in.ConfirmPeerOff)
+	return b.Power.PromoteWithHostsOff(r.Context(), r.guest(), in.ConfirmPeerOff, in.ConfirmOff)
 }
 
 func (b *Backend) setMaintenance(r request, in OnOffRequest) (MaintenanceResult, error) {
-	return b.Hosts.Maintenance(r.Context(), in.On)
+	return b.Drainer.Maintenance(r.Context(), in.On)
 }
 
 func (b *Backend) showDrain(r request) (DrainProgress, error) {
-	return b.Hosts.Emptying(r.Context())
+	return b.Drainer.Emptying(r.Context())
 }
 
 func (b *Backend) shutDown(r request) (NodeShutdownResult, error) {
-	return b.Hosts.Shutdown(r.Context())
+	return b.Drainer.Shutdown(r.Context())
 }
 
 func (b *Backend) testNotifications(r request) ([]NotifyTest, error) {
-	return b.Hosts.NotifyTest(r.Context())
+	return b.TestNotifications(r.Context())
 }
 
 func (b *Backend) listUnregistered(r request) ([]UnregisteredGuest, error) {
@@ -77,50 +71,51 @@ func (b *Backend) register(r request, in RegisterOptions) (VM, error) {
 }
 
 func (b *Backend) showCluster(r request) (Cluster, error) {
-	return b.Clusters.Cluster(r.Context())
+	return b.DescribeCluster(r.Context())
 }
 
 func (b *Backend) leaveCluster(r request) (empty, error) {
-	return empty{}, b.Clusters.Leave(r.Context())
+	return empty{}, b.Membership.Leave(r.Context())
 }
 
 func (b *Backend) initCluster(r request, in initRequest) (Cluster, error) {
-	return b.enterCluster(in.Listen, func() (Cluster, error) { return b.Clusters.Init(r.Context(), in.Name) })
+	return b.enterCluster(in.Listen, func() (Cluster, error) { return b.Membership.Init(r.Context(), in.Name) })
 }
 
 func (b *Backend) createJoinToken(r request) (JoinToken, error) {
-	return b.Clusters.NewToken(r.Context())
+	return b.Membership.NewToken(r.Context())
 }
 
 func (b *Backend) joinCluster(r request, in joinRequest) (Cluster, error) {
-	return b.enterCluster(in.Listen, func() (Cluster, error) { return b.Clusters.Join(r.Context(), in.Addr, in.Token) })
+	return b.enterCluster(in.Listen, func() (Cluster, error) { return b.Membership.Join(r.Context(), in.Addr, in.Token) })
 }
 
 func (b *Backend) setMode(r request, in ModeChange) (Cluster, error) {
-	return b.Thirds.SetMode(r.Context(), in)
+	return b.Tiebreaker.SetMode(r.Context(), in)
 }
 
 func (b *Backend) setLease(r request, in LeaseChange) (Cluster, error) {
-	return b.Thirds.SetLease(r.Context(), in)
+	return b.Tiebreaker.SetLease(r.Context(), in)
 }
 
 func (b *Backend) checkFence(r request) (FenceCheck, error) {
-	return b.Thirds.CheckFence(r.Context())
+	return b.Tiebreaker.CheckFence(r.Context())
 }
 
 func (b *Backend) addWitness(r request, in witnessRequest) (Witness, error) {
-	return b.Witnesses.AddWitness(r.Context(), in.Addr, in.Token)
+	return b.Tiebreaker.AddWitness(r.Context(), in.Addr, in.Token)
 }
 
 func (b *Backend) removeWitness(r request) (empty, error) {
-	return empty{}, b.Witnesses.RemoveWitness(r.Context())
+	return empty{}, b.Tiebreaker.RemoveWitness(r.Context())
 }
 
-func (b *Backend) enterCluster(listen string, enter func() (Cluster, error)) (Cluster, error) {
-	if b.WithPeerListener == nil {
-		return enter()
-	}
-	return b.WithPeerListener(listen, enter)
+func (b *Backend) enterCluster(listen string, enter func() (Cluster, error)) (entered Cluster, err error) {
+	err = b.WithPeerListener(listen, func() error {
+		entered, err = enter()
+		return err
+	})
+	return entered, err
 }
 
 // NodeAlarms lists the active alarms of one node.
@@ -129,15 +124,8 @@ type NodeAlarms struct {
 	Alarms []Alarm `json:"alarms"`
 }
 
-// AlarmLister is the part of the API that lists the active alarms.
-type AlarmLister interface {
-	// Standing returns the active alarms of this node and of the reachable other nodes. If localOnly is
-	// true, it does not ask them.
-	Standing(ctx context.Context, localOnly bool) []NodeAlarms
-}
-
 func (b *Backend) listAlarms(r request) ([]NodeAlarms, error) {
-	return b.Alarmer.Standing(r.Context(), r.fromPeer()), nil
+	return b.Status.Standing(r.Context(), r.fromPeer()), nil
 }
 
 // StandingAlarms returns the active alarms of all nodes.

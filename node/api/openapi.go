@@ -9,9 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/vm/cloudinit"
 	"vmctl/vm/specs"
-	"vmctl/vm/tune"
 )
 
 type object = map[string]any
@@ -135,35 +133,9 @@ func (s schemaRegistry) schemaFor(t reflect.Type) object {
 
 // schemaName returns the name of a struct type in the OpenAPI document. That is the type's name,
 // prefixed with its package unless the package is api or model. The parts of a spec have the prefix
-// Vm. Generated clients depend on the names, so a type that is renamed or moved needs a case here, or
-// an entry in releasedSchemaNames, to keep its released name.
+// Vm.
 func schemaName(t reflect.Type) string {
-	switch t {
-	case reflect.TypeFor[errorResponse]():
-		return "Failure"
-	case reflect.TypeFor[initRequest]():
-		return "Founding"
-	case reflect.TypeFor[joinRequest]():
-		return "Joining"
-	case reflect.TypeFor[promoteRequest]():
-		return "Promoting"
-	case reflect.TypeFor[resizeRequest]():
-		return "Resizing"
-	case reflect.TypeFor[specs.Drive]():
-		return "CdromDrive"
-	case reflect.TypeFor[specs.Limits]():
-		return "LimitsLimits"
-	case reflect.TypeFor[cloudinit.CloudInit]():
-		return "SeedCloudInit"
-	case reflect.TypeFor[tune.StepResult]():
-		return "TuneStep"
-	case reflect.TypeFor[BackupRetention]():
-		return "RetentionPolicy"
-	}
 	name := t.Name()
-	if released, ok := releasedSchemaNames[name]; ok && path.Base(t.PkgPath()) == "api" {
-		return released
-	}
 	switch pkg := path.Base(t.PkgPath()); pkg {
 	case "api", "model":
 	case "specs":

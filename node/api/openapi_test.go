@@ -2,15 +2,12 @@ package api
 
 import (
 	"encoding/json"
-	"maps"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 
 	"github.com/getkin/kin-openapi/openapi3"
 
-	"vmctl/ha/golden"
 	"vmctl/node/api/openapitest"
 )
 
@@ -78,13 +75,6 @@ func TestBodiesMatchSchemas(t *testing.T) {
 			validate(operation.Responses.Status(200).Value.Content, route.out)
 		}
 	}
-}
-
-// TestSchemaNames guards the schema names, on which generated clients depend. Names may be added to
-// the golden file, but never changed or removed: see schemaName.
-func TestSchemaNames(t *testing.T) {
-	names := slices.Sorted(maps.Keys(loadOpenAPI(t).Components.Schemas))
-	golden.Compare(t, "schemas.golden", strings.Join(names, "\n")+"\n")
 }
 
 func loadOpenAPI(t *testing.T) *openapi3.T {

@@ -61,7 +61,7 @@ func (c *Client) Events(ctx context.Context, filter EventFilter, onEvent func(Ev
 				return err
 			}
 		}
-		if fetchErr != nil || len(page) != eventPageSize { // a short page is the last; a longer one comes from an older agent, which sends all events at once
+		if fetchErr != nil || len(page) < eventPageSize {
 			return fetchErr
 		}
 		filter.After = page[len(page)-1].Sequence

@@ -3,18 +3,7 @@ package api
 import (
 	"context"
 	"net/http"
-
-	"vmctl/vm/specs"
 )
-
-// PendingChangeManager stores the changes that a running guest cannot take, for its next start. What the guest
-// can take is changed at once.
-type PendingChangeManager interface {
-	ChangeOrDefer(ctx context.Context, guestName string, specPatch []byte, force bool) (VM, error)
-	AddDiskOrDefer(ctx context.Context, guestName string, d specs.Disk, force bool) (VM, error)
-	AddNICOrDefer(ctx context.Context, guestName string, n specs.NIC, force bool) (VM, error)
-	DiscardPending(ctx context.Context, guestName string) (VM, error)
-}
 
 func (b *Backend) changeOrDefer(r request) (VM, error) {
 	body, err := b.readSpec(r)

@@ -14,12 +14,6 @@ type GuestPlacement struct {
 	Reason string `json:"reason,omitempty"` // empty in a pair if it is the node that was asked
 }
 
-// GuestPlacer chooses the owners of new guests.
-type GuestPlacer interface {
-	// PlaceGuest changes nothing. The spec may have URLs in place of images that are not downloaded yet.
-	PlaceGuest(ctx context.Context, spec specs.Spec) (GuestPlacement, error)
-}
-
 const placementPattern = "POST /v1/placement"
 
 func (b *Backend) placeGuest(r request) (GuestPlacement, error) {
@@ -31,7 +25,7 @@ func (b *Backend) placeGuest(r request) (GuestPlacement, error) {
 	if err != nil {
 		return GuestPlacement{}, err
 	}
-	return b.Placer.PlaceGuest(r.Context(), spec)
+	return b.PlaceGuest(r.Context(), spec)
 }
 
 // ForNewGuest returns a client of the node that should own a guest with the given YAML or JSON spec.

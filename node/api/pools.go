@@ -31,16 +31,6 @@ type PoolOptions struct {
 	DryRun  bool `json:"dry_run,omitempty"` // only check the name and the location
 }
 
-// PoolManager manages storage pools.
-type PoolManager interface {
-	// ListPools lists the pools of all nodes.
-	ListPools(ctx context.Context) ([]Pool, error)
-	// AddPool maps a pool on this node.
-	AddPool(ctx context.Context, options PoolOptions) (Pool, error)
-	// RemovePool removes this node's mapping of a pool that holds no disk.
-	RemovePool(ctx context.Context, name string) error
-}
-
 func (b *Backend) listPools(r request) ([]Pool, error) { return b.Pools.ListPools(r.Context()) }
 
 func (b *Backend) addPool(r request, options PoolOptions) (Pool, error) {

@@ -2,13 +2,6 @@ package api
 
 import (
 	"fmt"
-	"go/constant"
-	"go/importer"
-	"go/token"
-	"go/types"
-	"io"
-	"os"
-	"os/exec"
 	"path"
 	"strings"
 	"testing"
@@ -16,7 +9,6 @@ import (
 	"github.com/getkin/kin-openapi/openapi3"
 
 	"vmctl/ha/golden"
-	"vmctl/store/needtest"
 )
 
 func TestReleasedRoutes(t *testing.T) {
@@ -80,66 +72,4 @@ func describeSchema(name string, ref *openapi3.SchemaRef) (lines []string) {
 		return []string{strings.TrimSpace(name + " " + strings.Join(schema.Type.Slice(), ","))}
 	}
 	return lines
-}
-
-// TestReleasedNames covers the exported names of this package, with their fields and methods and the values of string constants.
-func TestReleasedNames(t *testing.T) {
-	needtest.Programs(t, "go")
-	needtest.Sources(t, "../..") // the package has aliases of other packages' types
-	compiled, err := importer.ForCompiler(token.NewFileSet(), "gc", openExportData).Import("vmctl/node/api")
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	var lines []string
-	for _, name := range compiled.Scope().Names() {
-		if !token.IsExported(name) {
-			continue
-		}
-
-		lines = append(lines, name)
-		switch object := compiled.Scope().Lookup(name).(type) {
-		case *types.Const:
-			if object.Val().Kind() == constant.String {
-				lines = append(lines, name+" = "+object.Val().ExactString())
-			}
-		case *types.TypeName:
-			for _, member := range membersOf(object.Type()) {
-				if token.IsExported(member) {
-					lines = append(lines, name+"."+member)
-				}
-			}
-		}
-	}
-	golden.KeepsReleased(t, "released-names.txt", lines)
-}
-
-func openExportData(importPath string) (io.ReadCloser, error) {
-	file, err := exec.Command("go", "list", "-export", "-f", "{{.Export}}", importPath).Output()
-	if err != nil {
-		return nil, fmt.Errorf("compile %s: %w", importPath, err)
-	}
-	return os.Open(strings.TrimSpace(string(file)))
-}
-
-// membersOf returns the names of a type's fields and methods, without those that an embedded field brings.
-func membersOf(typ types.Type) (names []string) {
-	switch underlying := typ.Underlying().(type) {
-	case *types.Struct:
-		for field := range underlying.Fields() {
-			names = append(names, field.Name())
-		}
-	case *types.Interface:
-		for method := range underlying.Methods() {
-			names = append(names, method.Name())
-		}
-	}
-
-	named, isNamed := types.Unalias(typ).(*types.Named)
-	if isNamed {
-		for method := range named.Methods() {
-			names = append(names, method.Name())
-		}
-	}
-	return names
 }

@@ -1,8 +1,6 @@
 package api
 
-import (
-	"context"
-)
+import "context"
 
 // ReplicaBackupOptions holds the parameters for backing up a guest from its replica. The node that runs
 // the guest sends them to its partner, which either snapshots the replica or copies such a snapshot to
@@ -21,7 +19,7 @@ type ReplicaBackupOptions struct {
 
 // ReplicaBackupProgress is the progress or result of backing up a guest from its replica; see ReplicaBackupOptions.
 type ReplicaBackupProgress struct {
-	BackupWork
+	BackupProgress
 	// Lacks says why nothing was copied: LacksSnapshot, LacksPlace or LacksRoom. Reason gives the
 	// details. These cases are not reported as errors, because the requesting node handles each,
 	// for example by copying the snapshot itself.
@@ -47,11 +45,11 @@ func (c BackupClient) KeepReplica(
 	}
 	last, err = streamCall(ctx, c.Client, path, "back up the replica of "+guestName, options, onProgress)
 	if err == nil && last.Lacks == "" {
-		_, err = requireBackupDone(last.BackupWork, nil)
+		_, err = requireBackupDone(last.BackupProgress, nil)
 	}
 	return last, err
 }
 
 func (b *Backend) backUpReplica(r request, options ReplicaBackupOptions, onProgress func(ReplicaBackupProgress)) (ReplicaBackupProgress, error) {
-	return b.Backups.KeepReplica(r.Context(), r.guest(), options, onProgress)
+	return b.Runner.KeepReplica(r.Context(), r.guest(), options, onProgress)
 }

@@ -31,6 +31,8 @@ func Routes() []Route {
 		{"GET /v1/ha/{vm}", Look, "explain the placement of a guest", "", returnsJSON((*Backend).explainPlacement)},
 		{"POST /v1/ha/{vm}/promote", Administer, "fail a guest over to this node manually", "", exchangesJSON((*Backend).promote)},
 		{"GET /v1/what-if", Look, "predict what happens to the guests if a node or the witness fails", "lost", returnsJSON((*Backend).predictFailure)},
+		{"POST /v1/ha/{vm}/drill", Administer, "rehearse a failover", "", onOwner(exchangesJSON((*Backend).drill))},
+		{"GET /v1/failovers", Look, "list failovers and drills, newest first", "since", returnsJSON((*Backend).listFailovers)},
 
 		// Load balancing
 		{"GET /v1/balance", Look, "recommend a guest to migrate", "", returnsJSON((*Backend).showBalance)},
@@ -82,6 +84,9 @@ func Routes() []Route {
 		{"GET /v1/accounts", Administer, "list users and tokens", "", returnsJSON((*Backend).listAccounts)},
 		{"POST /v1/accounts", Administer, "create or replace a user or token", "", exchangesJSON((*Backend).setAccount)},
 		{"DELETE /v1/accounts/{name}", Administer, "remove a user or token", "", returnsJSON((*Backend).removeAccount)},
+		{"GET /v1/console/sso", Administer, "show the settings of single sign-on", "", returnsJSON((*Backend).showSSO)},
+		{"PUT /v1/console/sso", Administer, "set up single sign-on", "", exchangesJSON((*Backend).setSSO)},
+		{"DELETE /v1/console/sso", Administer, "turn single sign-on off", "", returnsJSON((*Backend).disableSSO)},
 
 		// Guests
 		{"GET /v1/vms", Look, "list guests", "offset limit", returnsJSON((*Backend).listVMs)},
@@ -107,6 +112,11 @@ func Routes() []Route {
 		{"GET /v1/vms/{vm}/logs", Operate, "read the serial log of a guest", "follow? tail", onOwner(streams[empty](octetStream, (*Backend).logs))},
 		{"POST /v1/vms/{vm}/export-kept", Administer, "export diverged disks to image files on this node", "", reportsProgress((*Backend).exportDiverged)},
 		{"DELETE /v1/vms/{vm}/kept/{epoch}", Administer, "remove diverged disks", "here?", returnsJSON((*Backend).removeDiverged)},
+		{"POST /v1/vms/{vm}/rename", Administer, "rename a guest", "", onOwner(exchangesJSON((*Backend).renameVM))},
+		{previewPattern, Administer, "show the outcome of a spec without applying it", "", onOwner(parsing[specs.Spec](returnsJSON((*Backend).previewVM)))},
+		{placementPattern, Administer, "choose the node for a new guest", "", parsing[specs.Spec](returnsJSON((*Backend).placeGuest))},
+		{"GET /v1/vms/{vm}/login", Operate, "probe whether a guest accepts a login", "", onOwner(returnsJSON((*Backend).showLoginStatus))},
+		{"POST /v1/vms/{vm}/exec", Administer, "run a program in a guest through its guest agent", "", onOwner(exchangesJSON((*Backend).exec))},
 
 		// Guest hardware
 		{"POST /v1/vms/{vm}/disks", Administer, "add a disk", "force?", onOwner(parsing[specs.Disk](returnsJSON((*Backend).addDisk)))},
@@ -116,7 +126,9 @@ func Routes() []Route {
 		{"POST /v1/vms/{vm}/nics", Administer, "add a NIC", "force?", onOwner(parsing[specs.NIC](returnsJSON((*Backend).addNIC)))},
 		{"DELETE /v1/vms/{vm}/nics/{nic}", Administer, "remove a NIC", "", onOwner(returnsJSON((*Backend).removeNIC))},
 		{"POST /v1/vms/{vm}/tune", Administer, "tune a guest through its guest agent", "dry_run?", onOwner(returnsJSON((*Backend).tune))},
-	}, optional(func(b *Backend) bool { return b.Snapshotter != nil }, []Route{
+		{"POST /v1/vms/{vm}/attachments", Administer, "attach a disk of a snapshot, backup or recovery point", "", onOwner(exchangesJSON((*Backend).attachDisk))},
+
+		// Snapshots and clones
 		{"GET /v1/snapshots", Look, "list all snapshots", "offset limit", returnsJSON((*Backend).listSnapshots)},
 		{"GET /v1/vms/{vm}/snapshots", Look, "list a guest's snapshots", "offset limit", onOwner(returnsJSON((*Backend).listSnapshots))},
 		{"POST /v1/vms/{vm}/snapshots", Operate, "take a snapshot", "", onOwner(reportsProgress((*Backend).takeSnapshot))},
@@ -126,7 +138,9 @@ func Routes() []Route {
 		{"POST /v1/vms/{vm}/snapshots/{snapshot}/clone", Administer, "create a guest from a snapshot", "", onOwner(reportsProgress((*Backend).cloneSnapshot))},
 		{"POST /v1/vms/{vm}/verify-snapshots", Operate, "verify the named snapshot, or all snapshots of a guest", "",
 			onOwner(reportsProgress((*Backend).verifySnapshots))},
-	}), optional(func(b *Backend) bool { return b.Backups != nil }, []Route{
+		{"POST /v1/vms/{vm}/clone", Administer, "clone a guest", "", onOwner(reportsProgress((*Backend).cloneVM))},
+
+		// Backups
 		{"POST /v1/vms/{vm}/backup", Operate, "back a guest up", "", onOwner(reportsProgress((*Backend).runBackup))},
 		{"POST /v1/vms/{vm}/restore-backup", Administer, "restore a guest from a backup", "", onOwner(reportsProgress((*Backend).restoreBackup))},
 		{"GET /v1/backup/backups", Look, "list backups", "vm", returnsJSON((*Backend).listBackups)},
@@ -142,33 +156,36 @@ func Routes() []Route {
 		{"PUT /v1/backup/places/{place}/plan", Administer, "set schedule and retention", "", exchangesJSON((*Backend).planBackups)},
 		{"POST /v1/backup/places/{place}/check", Administer, "check the integrity of a backup target", "", reportsProgress((*Backend).checkTarget)},
 		{"POST /v1/backup/places/{place}/prune", Administer, "remove old backups", "", reportsProgress((*Backend).pruneTarget)},
-	}), optional(func(b *Backend) bool { return b.Exporter != nil }, []Route{
+		{"POST /v1/vms/{vm}/finish-restore", Administer, "complete an instant restore", "", onOwner(reportsProgress((*Backend).finishRestore))},
+		{"POST /v1/backup/places/{place}/rekey", Administer, "change the key of a backup target", "", exchangesJSON((*Backend).rekeyTarget)},
+
+		// Export and import
 		// An export is not forwarded to the node that owns the guest, because the user names a file
 		// on this node.
 		{"POST /v1/vms/{vm}/export", Administer, "export a guest to a file or a block device", "", reportsProgress((*Backend).exportGuest)},
 		{"POST /v1/import", Administer, "import a guest from a file or a running machine", "", reportsProgress((*Backend).importGuest)},
-	}), optional(func(b *Backend) bool { return b.Images != nil }, []Route{
+
+		// Images
 		{"GET /v1/images", Administer, "list the images of this node, or of all", "all?", returnsJSON((*Backend).listImages)},
 		{"POST /v1/images", Administer, "download an image", "", reportsProgress((*Backend).fetchImage)},
 		{"DELETE /v1/images", Administer, "remove an image", "name", returnsJSON((*Backend).removeImage)},
-	}), optional(func(b *Backend) bool { return b.Uploader != nil }, []Route{
 		{"PUT " + uploadPath, Administer, "upload an image; the request body is the file", "name", returnsJSON((*Backend).uploadImage)},
-	}), optional(func(b *Backend) bool { return b.Upgrader != nil }, []Route{
+
+		// Upgrades
 		{"GET /v1/upgrade", Look, "show the latest upgrade plan", "", returnsJSON((*Backend).showUpgrade)},
 		{"GET /v1/upgrade/host", Administer, "show this node's part of the upgrade plan", "check?", returnsJSON((*Backend).showHostUpgrade)},
 		{"PUT " + packageUploadPath, Administer, "upload a package of vmctl; the request body is the file", "", returnsJSON((*Backend).uploadPackage)},
 		{"POST /v1/upgrade", Administer, "start an upgrade of all nodes", "", exchangesJSON((*Backend).startUpgrade)},
 		{"POST /v1/upgrade/pause", Administer, "pause or drop the upgrade plan", "", exchangesJSON((*Backend).pauseUpgrade)},
 		{"POST /v1/upgrade/resume", Administer, "resume the upgrade plan", "", returnsJSON((*Backend).resumeUpgrade)},
-	}), optional(func(b *Backend) bool { return b.HostDevices != nil }, []Route{
+
+		// Host devices
 		{"GET /v1/devices", Look, "list the mappings of host devices", "", returnsJSON((*Backend).listDevices)},
 		{"GET /v1/devices/scan", Administer, "list the hardware that is plugged into all nodes", "", returnsJSON((*Backend).scanDevices)},
 		{"POST /v1/devices", Administer, "map a host device", "", exchangesJSON((*Backend).addDevice)},
 		{"DELETE /v1/devices", Administer, "remove the mapping of a host device", "name", returnsJSON((*Backend).removeDevice)},
-	}), optional(func(b *Backend) bool { return b.Editor != nil }, []Route{
-		{"POST /v1/vms/{vm}/rename", Administer, "rename a guest", "", onOwner(exchangesJSON((*Backend).renameVM))},
-		{previewPattern, Administer, "show the outcome of a spec without applying it", "", onOwner(parsing[specs.Spec](returnsJSON((*Backend).previewVM)))},
-	}), optional(func(b *Backend) bool { return b.Pending != nil }, []Route{
+
+		// Pending changes
 		{"PATCH /v1/vms/{vm}/pending", Administer, "change a guest now or at its next start", "force?",
 			onOwner(parsing[specs.Spec](returnsJSON((*Backend).changeOrDefer)))},
 		{"POST /v1/vms/{vm}/pending/disks", Administer, "add a disk now or at the next start", "force?",
@@ -176,45 +193,24 @@ func Routes() []Route {
 		{"POST /v1/vms/{vm}/pending/nics", Administer, "add a NIC now or at the next start", "force?",
 			onOwner(parsing[specs.NIC](returnsJSON((*Backend).addNICOrDefer)))},
 		{"DELETE /v1/vms/{vm}/pending", Administer, "discard pending changes", "", onOwner(returnsJSON((*Backend).discardPending))},
-	}), optional(func(b *Backend) bool { return b.Selftester != nil }, []Route{
-		{"POST /v1/node/selftest", Administer, "test this node with a temporary guest", "", reportsProgress((*Backend).selftest)},
-		{"GET /v1/node/selftest", Look, "show the report of this node's last self-test", "", returnsJSON((*Backend).showSelftest)},
-	}), optional(func(b *Backend) bool { return b.Finisher != nil }, []Route{
-		{"POST /v1/vms/{vm}/finish-restore", Administer, "complete an instant restore", "", onOwner(reportsProgress((*Backend).finishRestore))},
-	}), optional(func(b *Backend) bool { return b.Rekeyer != nil }, []Route{
-		{"POST /v1/backup/places/{place}/rekey", Administer, "change the key of a backup target", "", exchangesJSON((*Backend).rekeyTarget)},
-	}), optional(func(b *Backend) bool { return b.DR != nil }, drRoutes()), optional(func(b *Backend) bool { return b.Attacher != nil }, []Route{
-		{"POST /v1/vms/{vm}/attachments", Administer, "attach a disk of a snapshot, backup or recovery point", "", onOwner(exchangesJSON((*Backend).attachDisk))},
-	}), optional(func(b *Backend) bool { return b.Driller != nil }, []Route{
-		{"POST /v1/ha/{vm}/drill", Administer, "rehearse a failover", "", onOwner(exchangesJSON((*Backend).drill))},
-	}), optional(func(b *Backend) bool { return b.Incidents != nil }, []Route{
-		{"GET /v1/failovers", Look, "list failovers and drills, newest first", "since", returnsJSON((*Backend).listFailovers)},
-	}), optional(func(b *Backend) bool { return b.Placer != nil }, []Route{
-		{placementPattern, Administer, "choose the node for a new guest", "", parsing[specs.Spec](returnsJSON((*Backend).placeGuest))},
-	}), optional(func(b *Backend) bool { return b.Cloner != nil }, []Route{
-		{"POST /v1/vms/{vm}/clone", Administer, "clone a guest", "", onOwner(reportsProgress((*Backend).cloneVM))},
-	}), optional(func(b *Backend) bool { return b.SSO != nil }, []Route{
-		{"GET /v1/console/sso", Administer, "show the settings of single sign-on", "", returnsJSON((*Backend).showSSO)},
-		{"PUT /v1/console/sso", Administer, "set up single sign-on", "", exchangesJSON((*Backend).setSSO)},
-		{"DELETE /v1/console/sso", Administer, "turn single sign-on off", "", returnsJSON((*Backend).disableSSO)},
-	}), optional(func(b *Backend) bool { return b.Logins != nil }, []Route{
-		{"GET /v1/vms/{vm}/login", Operate, "probe whether a guest accepts a login", "", onOwner(returnsJSON((*Backend).showLoginStatus))},
-	}), optional(func(b *Backend) bool { return b.Executor != nil }, []Route{
-		{"POST /v1/vms/{vm}/exec", Administer, "run a program in a guest through its guest agent", "", onOwner(exchangesJSON((*Backend).exec))},
-	}), optional(func(b *Backend) bool { return b.Jobs != nil }, []Route{
+
+		// Jobs
 		{"GET /v1/jobs", Look, "list the operations in progress on all nodes", "offset limit", returnsJSON((*Backend).listJobs)},
 		{"GET /v1/jobs/finished", Look, "list the latest operations that have ended", "offset limit", returnsJSON((*Backend).listFinishedJobs)},
 		{"DELETE /v1/jobs/{id}", Administer, "cancel a job", "", returnsJSON((*Backend).cancelJob)},
-	}), optional(func(b *Backend) bool { return b.Support != nil }, []Route{
+
+		// Diagnostics
 		{"GET /v1/node/doctor", Administer, "check whether this host can run guests", "cluster?", returnsJSON((*Backend).examineHost)},
 		{"GET /v1/node/bridges", Look, "list the bridges to which guests can be attached", "", returnsJSON((*Backend).listBridges)},
 		{"GET /v1/node/support", Administer, "collect this node's diagnostics for a bug report", "", returnsJSON((*Backend).showSupportReport)},
-	}), optional(func(b *Backend) bool { return b.Measurer != nil }, []Route{
+		{"POST /v1/node/selftest", Administer, "test this node with a temporary guest", "", reportsProgress((*Backend).selftest)},
+		{"GET /v1/node/selftest", Look, "show the report of this node's last self-test", "", returnsJSON((*Backend).showSelftest)},
+
+		// Resource usage
 		{"GET /v1/usage", Look, "show the resource counters of a node and its guests", "peer?", returnsJSON((*Backend).showUsage)},
 		{"GET /v1/usage/others", Look, "show the resource counters of all other nodes", "", returnsJSON((*Backend).showOthersUsage)},
-	}), optional(func(b *Backend) bool { return b.Historian != nil }, []Route{
 		{"GET /v1/usage/history", Look, "show the load history", "since points", returnsJSON((*Backend).showLoadHistory)},
-	}))
+	}, drRoutes())
 }
 
 const previewPattern = "POST /v1/vms/{vm}/preview"
@@ -222,15 +218,6 @@ const previewPattern = "POST /v1/vms/{vm}/preview"
 // ChangesState reports whether a call of the route can have an effect.
 func (r Route) ChangesState() bool {
 	return !strings.HasPrefix(r.Pattern, "GET ") && r.Pattern != previewPattern && r.Pattern != placementPattern
-}
-
-// optional marks routes as depending on an optional feature. A Backend serves them only if
-// available returns true for that Backend.
-func optional(available func(*Backend) bool, routes []Route) []Route {
-	for i := range routes {
-		routes[i].available = available
-	}
-	return routes
 }
 
 // Fields returns the names of the route's query parameters, and of the fields of its request body at

@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"fmt"
 	"log/slog"
@@ -45,47 +46,19 @@ func TestRouteTable(t *testing.T) {
 	golden.Compare(t, "routes.golden", strings.Join(lines, ""))
 }
 
-// panickingBackend returns a backend that serves every route. Its implementations panic when they
-// are called, which shows that a handler has accepted the request.
+// panickingBackend returns the backend of a standalone node whose services panic when they are called, which shows
+// that a handler has accepted the request.
 func panickingBackend() *Backend {
-	var all struct {
-		GuestManager
-		LifecycleController
-		StatusReporter
-		Snapshotter
-		BackupManager
-		Exporter
-		UsageReporter
-		LoadHistoryReader
-		ImageCacheManager
-		ImageUploader
-		HostDeviceManager
-		GuestEditor
-		GuestPlacer
-		GuestCloner
-		SupportReporter
-		LoginProber
-		SSOManager
-		BridgeLister
-		PendingChangeManager
-		Selftester
-		Driller
-		TargetRekeyer
-	}
-	var hosts struct {
-		MaintenanceManager
-		ReplicaDrainer
-		ClusterStopper
-	}
-	return &Backend{
-		Incidents: struct{ IncidentReporter }{},
+	adopted := make(chan struct{})
+	close(adopted)
+	return &Backend{Node: "a", Log: slog.New(slog.DiscardHandler), Jobs: &JobList{}, Router: &fakeBackend{}, Library: fullLibrary{}, Adopted: adopted}
+}
 
-		Machines: all, Operator: all, Observer: all, Snapshotter: all, Backups: all, Exporter: all, Measurer: all, Historian: all, Images: all,
-		Uploader: all, HostDevices: all, Editor: all, Placer: all, Cloner: all, Support: all, Logins: all, SSO: all, Jobs: &JobList{},
-		Pending: all, Selftester: all, Driller: all, Rekeyer: all, Upgrader: struct{ Upgrader }{}, Hosts: hosts, Log: slog.New(slog.DiscardHandler),
-		Executor: struct{ GuestExecutor }{},
-		DR:       struct{ DisasterRecovery }{}, Attacher: struct{ DiskAttacher }{}, Finisher: struct{ RestoreFinisher }{},
-	}
+// fullLibrary has an image of every name on node a.
+type fullLibrary struct{ ImageLibrary }
+
+func (fullLibrary) FindImage(_ context.Context, name string) (Image, error) {
+	return Image{Node: "a", Path: name}, nil
 }
 
 // documentedRequest returns a request for the route with every documented body field set.
@@ -149,15 +122,9 @@ func TestQueryParametersAreDocumented(t *testing.T) {
 	}
 }
 
-func TestOptionalRoutes(t *testing.T) {
-	if served := panickingBackend().Patterns(); len(served) != len(Routes()) {
-		t.Errorf("a complete backend serves %d of %d routes", len(served), len(Routes()))
-	}
-	backend := panickingBackend()
-	backend.Images = nil
-	response := httptest.NewRecorder()
-	backend.Handler().ServeHTTP(response, httptest.NewRequest(http.MethodGet, "/v1/images", nil))
-	if response.Code != http.StatusNotFound || slices.Contains(backend.Patterns(), "GET /v1/images") {
-		t.Errorf("a route without an implementation is served, with status %d", response.Code)
+func TestCheckNamesAMissingDependency(t *testing.T) {
+	err := panickingBackend().Check()
+	if err == nil || !strings.Contains(err.Error(), "Viewer") {
+		t.Errorf("a backend without services: %v", err)
 	}
 }

@@ -35,13 +35,6 @@ const (
 	GradeFailed  = "failed"
 )
 
-// Selftester tests this host with a temporary guest.
-type Selftester interface {
-	Selftest(ctx context.Context, onProgress func(SelftestReport)) (SelftestReport, error)
-	// LastSelftest returns the last complete report, which has no checks if there is none.
-	LastSelftest(ctx context.Context) (SelftestReport, error)
-}
-
 func (b *Backend) selftest(r request, _ empty, onProgress func(SelftestReport)) (SelftestReport, error) {
 	return b.Selftester.Selftest(r.Context(), onProgress)
 }
@@ -79,14 +72,8 @@ type Drill struct {
 	DowntimeSeconds float64 `json:"downtime_seconds"` // from the cut until its vCPUs ran on To
 }
 
-// Driller rehearses failovers.
-type Driller interface {
-	// Drill stops renewing one guest's lease, until its partner has taken it over.
-	Drill(ctx context.Context, guestName string, options DrillOptions) (Drill, error)
-}
-
 func (b *Backend) drill(r request, options DrillOptions) (Drill, error) {
-	return b.Driller.Drill(r.Context(), r.guest(), options)
+	return b.Drill(r.Context(), r.guest(), options)
 }
 
 // Drill rehearses a failover of a guest, which then runs on its former partner.

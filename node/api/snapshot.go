@@ -122,25 +122,6 @@ type CloneOptions struct {
 	GuestSize
 }
 
-// Snapshotter manages snapshots. onProgress may be called frequently.
-type Snapshotter interface {
-	// TakeSnapshot takes a snapshot of a guest.
-	TakeSnapshot(ctx context.Context, vm string, options SnapshotOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error)
-	// Snapshots lists the snapshots of a guest, or of all guests if vm is empty.
-	Snapshots(ctx context.Context, vm string) ([]Snapshot, error)
-	// ShowSnapshot returns the named snapshot, including its spec.
-	ShowSnapshot(ctx context.Context, vm, name string) (Snapshot, error)
-	// RestoreSnapshot reverts a guest to the named snapshot.
-	RestoreSnapshot(ctx context.Context, vm, name string, options RestoreOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error)
-	// CloneSnapshot creates a new guest from the named snapshot.
-	CloneSnapshot(ctx context.Context, vm, name string, options CloneOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error)
-	// RemoveSnapshot removes the named snapshot.
-	RemoveSnapshot(ctx context.Context, vm, name string) error
-	// VerifySnapshots reads and checks all data of a snapshot, or of all the guest's snapshots if
-	// name is empty.
-	VerifySnapshots(ctx context.Context, vm, name string, onProgress func(SnapshotProgress)) (SnapshotProgress, error)
-}
-
 // listSnapshots lists the snapshots of all guests if the path names no guest.
 func (b *Backend) listSnapshots(r request) ([]Snapshot, error) {
 	return b.Snapshotter.Snapshots(r.Context(), r.guest())
@@ -159,11 +140,11 @@ func (b *Backend) removeSnapshot(r request) (empty, error) {
 }
 
 func (b *Backend) restoreSnapshot(r request, options RestoreOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error) {
-	return b.Snapshotter.RestoreSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"), options, onProgress)
+	return b.RestoreSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"), options, onProgress)
 }
 
 func (b *Backend) cloneSnapshot(r request, options CloneOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error) {
-	return b.Snapshotter.CloneSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"), options, onProgress)
+	return b.Cloner.CloneSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"), options, onProgress)
 }
 
 func (b *Backend) verifySnapshots(r request, name string, onProgress func(SnapshotProgress)) (SnapshotProgress, error) {

@@ -25,21 +25,11 @@ type GroupRole struct {
 	Group string      `json:"group"`
 }
 
-// SSOManager configures single sign-on for the whole cluster.
-type SSOManager interface {
-	// SSO returns the settings without the client secret.
-	SSO() (SSO, error)
-	// SetSSO replaces the settings. A change ends the sessions that began under the previous ones.
-	SetSSO(ctx context.Context, settings SSO) (SSO, error)
-	// DisableSSO removes the settings, and ends their sessions.
-	DisableSSO() error
-}
+func (b *Backend) showSSO(request) (SSO, error) { return b.Access.SSO() }
 
-func (b *Backend) showSSO(request) (SSO, error) { return b.SSO.SSO() }
+func (b *Backend) setSSO(r request, in SSO) (SSO, error) { return b.Access.SetSSO(r.Context(), in) }
 
-func (b *Backend) setSSO(r request, in SSO) (SSO, error) { return b.SSO.SetSSO(r.Context(), in) }
-
-func (b *Backend) disableSSO(request) (empty, error) { return empty{}, b.SSO.DisableSSO() }
+func (b *Backend) disableSSO(request) (empty, error) { return empty{}, b.Access.DisableSSO() }
 
 // SSO returns the settings of single sign-on, without the client secret.
 func (c AccessClient) SSO(ctx context.Context) (out SSO, err error) {

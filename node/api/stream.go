@@ -42,7 +42,7 @@ func (b *Backend) events(w http.ResponseWriter, r request) {
 	flusher := http.NewResponseController(w)
 	_ = flusher.Flush()
 	encoder := json.NewEncoder(w)
-	for event, err := range b.Observer.Events(r.Context(), filter) {
+	for event, err := range b.Status.Events(r.Context(), filter) {
 		if err != nil {
 			_ = encoder.Encode(map[string]*Error{"error": AsError(err)}) // the error goes into the stream, because status 200 was already sent
 			return
@@ -59,7 +59,7 @@ func (b *Backend) console(w http.ResponseWriter, r request) {
 		b.writeError(w, r.Request, Errorf(Usage, "a console needs an Upgrade to %s", consoleProtocol))
 		return
 	}
-	line, err := b.Operator.Console(r.Context(), r.guest(), strings.HasSuffix(r.URL.Path, "/screen"))
+	line, err := b.Power.Console(r.Context(), r.guest(), strings.HasSuffix(r.URL.Path, "/screen"))
 	if err != nil {
 		b.writeError(w, r.Request, err)
 		return
@@ -101,7 +101,7 @@ func (b *Backend) logs(w http.ResponseWriter, r request) {
 		b.writeError(w, r.Request, err)
 		return
 	}
-	path, err := b.Operator.SerialLog(r.Context(), r.guest())
+	path, err := b.Power.SerialLog(r.Context(), r.guest())
 	if err != nil {
 		b.writeError(w, r.Request, err)
 		return

@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"io"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -45,14 +44,14 @@ func TestSuspendedClient(t *testing.T) {
 	})
 }
 
-// fakePruner is a BackupManager whose prune reports the given backups as removed.
+// fakePruner is a BackupMaintainer whose prune reports the given backups as removed.
 type fakePruner struct {
-	BackupManager
+	BackupMaintainer
 	removed []Backup
 }
 
 func (f fakePruner) PrunePlace(context.Context, string, BackupPruneOptions, func(BackupProgress)) (BackupProgress, error) {
-	return BackupProgress{SnapshotWork: SnapshotProgress{Phase: SnapshotDone}, Pruned: &BackupPruneResult{Removed: f.removed}}, nil
+	return BackupProgress{SnapshotProgress: SnapshotProgress{Phase: SnapshotDone}, Pruned: &BackupPruneResult{Removed: f.removed}}, nil
 }
 
 // TestLargeResult checks that the client accepts a result line of any length. The result of a prune
@@ -60,7 +59,8 @@ func (f fakePruner) PrunePlace(context.Context, string, BackupPruneOptions, func
 func TestLargeResult(t *testing.T) {
 	backup := Backup{VM: "web", Description: strings.Repeat("x", 400)}
 	for _, n := range []int{150, 5000} { // more than 64 KiB, and more than 1 MiB
-		backend := &Backend{Backups: fakePruner{removed: slices.Repeat([]Backup{backup}, n)}, Log: slog.New(slog.DiscardHandler)}
+		backend := panickingBackend()
+		backend.Maintainer = fakePruner{removed: slices.Repeat([]Backup{backup}, n)}
 		client := BackupClient{NewRemoteClient("a", handlerTransport(backend.Handler().ServeHTTP))}
 		last, err := client.Prune(t.Context(), "nas", BackupPruneOptions{}, func(BackupProgress) error { return nil })
 		if err != nil || len(last.Pruned.Removed) != n {

@@ -2,22 +2,12 @@ package api
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"io"
 	"net/http"
 	"slices"
 	"time"
 )
-
-// StoppedGuestRouter is a GuestRequestRouter that finds a new owner for a stopped guest whose owner is lost.
-type StoppedGuestRouter interface {
-	// FindTakeover returns the lost owner of such a guest, and the node that has its replica, which may be this one. It
-	// returns "" for any other guest.
-	FindTakeover(ctx context.Context, name string) (owner, replicaNode string)
-	// TakeOverForCommand makes this node the owner of such a guest if it has the replica. It does nothing otherwise.
-	TakeOverForCommand(ctx context.Context, name string) (isOwner bool, _ error)
-}
 
 const (
 	exportPattern  = "POST /v1/vms/{vm}/export"
@@ -36,13 +26,12 @@ var takeoverPatterns = []string{
 // takeOverFirst returns a handler that gives a stopped guest whose owner is lost a new owner, and then calls next. A node
 // without the replica forwards the request to the node that has it.
 func (b *Backend) takeOverFirst(pattern string, next http.HandlerFunc) http.HandlerFunc {
-	router, ok := b.Router.(StoppedGuestRouter)
-	if !ok || !slices.Contains(takeoverPatterns, pattern) {
+	if !slices.Contains(takeoverPatterns, pattern) {
 		return next
 	}
 	return func(w http.ResponseWriter, r *http.Request) {
 		name, began := r.PathValue("vm"), time.Now()
-		owner, node := router.FindTakeover(r.Context(), name)
+		owner, node := b.Router.FindTakeover(r.Context(), name)
 		isWholeMigration := false // the takeover is all that the request asks for
 		if pattern == migratePattern && node != "" {
 			options, err := peekMigrationOptions(r)
@@ -52,19 +41,19 @@ func (b *Backend) takeOverFirst(pattern string, next http.HandlerFunc) http.Hand
 				return
 			}
 		}
-		if node != "" && node != b.Node && b.Peers != nil {
+		if node != "" && node != b.Node {
 			if pattern == exportPattern || r.Header.Get(forwardedHeader) != "" { // an export names a file of this node
 				b.writeError(w, r, Errorf(Conflict, "%s belongs to node %s, which does not answer, and its replica is on node %s", name, owner, node).
 					WithHint("Run the command on %s, or with --node %[1]s.", node))
 				return
 			}
-			route := func() (http.RoundTripper, error) { return b.Peers.RouteToNode(node) }
+			route := func() (http.RoundTripper, error) { return b.Router.RouteToNode(node) }
 			if peer, err := route(); err == nil {
 				b.forward(w, r, b.proxy(peer), "node "+node, route)
 				return
 			}
 		}
-		switch isOwner, err := router.TakeOverForCommand(r.Context(), name); {
+		switch isOwner, err := b.Router.TakeOverForCommand(r.Context(), name); {
 		case err != nil:
 			b.writeError(w, r, err)
 		case isWholeMigration && isOwner:
@@ -79,10 +68,10 @@ func (b *Backend) takeOverFirst(pattern string, next http.HandlerFunc) http.Hand
 }
 
 func (b *Backend) isReachable(node string) bool {
-	if node == b.Node || b.Peers == nil {
-		return node == b.Node
+	if node == b.Node {
+		return true
 	}
-	_, err := b.Peers.RouteToNode(node)
+	_, err := b.Router.RouteToNode(node)
 	return err == nil
 }
 

@@ -6,7 +6,6 @@ import (
 	"io"
 	"net/http"
 	"strconv"
-	"strings"
 )
 
 // UpgradeOptions describes a rolling upgrade of a site.
@@ -86,17 +85,6 @@ const MaxPackageBytes = 200 << 20
 
 const packageUploadPath = "/v1/upgrade/package"
 
-// Upgrader upgrades the hosts of a site, one at a time.
-type Upgrader interface {
-	Status(ctx context.Context) (Upgrade, error)
-	// HostStatus asks no other node. With check, it also finds out whether the host is unfit.
-	HostStatus(ctx context.Context, check bool) (HostUpgrade, error)
-	Receive(ctx context.Context, content io.Reader) (UpgradePackage, error)
-	Start(ctx context.Context, options UpgradeOptions) (Upgrade, error)
-	Pause(ctx context.Context, options UpgradePause) (Upgrade, error)
-	Resume(ctx context.Context) (Upgrade, error)
-}
-
 func (b *Backend) showUpgrade(r request) (Upgrade, error) { return b.Upgrader.Status(r.Context()) }
 
 func (b *Backend) showHostUpgrade(r request) (HostUpgrade, error) {
@@ -120,24 +108,14 @@ func (b *Backend) pauseUpgrade(r request, options UpgradePause) (Upgrade, error)
 
 func (b *Backend) resumeUpgrade(r request) (Upgrade, error) { return b.Upgrader.Resume(r.Context()) }
 
-// callUpgrade explains the answer of an agent that lacks the routes.
-func (c *Client) callUpgrade(ctx context.Context, method, path string, in, out any) error {
-	err := c.call(ctx, method, "/v1/upgrade"+path, in, out)
-	if err != nil && AsError(err).Code == NotFound && !strings.HasPrefix(AsError(err).Message, "no node") {
-		return Errorf(Conflict, "the agent runs vmctl 0.3.0 or older, which cannot follow an upgrade plan").
-			WithHint("Upgrade it by hand once; see docs/guides/upgrade.md.")
-	}
-	return err
-}
-
 // Upgrade returns the site's latest plan.
 func (c *Client) Upgrade(ctx context.Context) (out Upgrade, err error) {
-	return out, c.callUpgrade(ctx, http.MethodGet, "", nil, &out)
+	return out, c.call(ctx, http.MethodGet, "/v1/upgrade", nil, &out)
 }
 
 // HostUpgrade returns the node's own part of the plan.
 func (c *Client) HostUpgrade(ctx context.Context, check bool) (out HostUpgrade, err error) {
-	return out, c.callUpgrade(ctx, http.MethodGet, fmt.Sprint("/host?check=", check), nil, &out)
+	return out, c.call(ctx, http.MethodGet, fmt.Sprint("/v1/upgrade/host?check=", check), nil, &out)
 }
 
 // UploadPackage stores a package on the node, for a plan that is then started on the same node.
@@ -154,24 +132,21 @@ func (c *Client) UploadPackage(ctx context.Context, file *io.SectionReader) (out
 // StartUpgrade stores a plan, which the site then follows by itself. It first uploads the package file, unless that is nil.
 func (c *Client) StartUpgrade(ctx context.Context, options UpgradeOptions, file *io.SectionReader) (out Upgrade, err error) {
 	if file != nil {
-		if _, err := c.HostUpgrade(ctx, false); err != nil { // spares an older agent the upload
-			return out, err
-		}
 		uploaded, err := c.UploadPackage(ctx, file)
 		if err != nil {
 			return out, err
 		}
 		options.Package = uploaded.SHA256
 	}
-	return out, c.callUpgrade(ctx, http.MethodPost, "", options, &out)
+	return out, c.call(ctx, http.MethodPost, "/v1/upgrade", options, &out)
 }
 
 // PauseUpgrade lets no further host begin.
 func (c *Client) PauseUpgrade(ctx context.Context, options UpgradePause) (out Upgrade, err error) {
-	return out, c.callUpgrade(ctx, http.MethodPost, "/pause", options, &out)
+	return out, c.call(ctx, http.MethodPost, "/v1/upgrade/pause", options, &out)
 }
 
 // ResumeUpgrade continues a paused or halted plan.
 func (c *Client) ResumeUpgrade(ctx context.Context) (out Upgrade, err error) {
-	return out, c.callUpgrade(ctx, http.MethodPost, "/resume", nil, &out)
+	return out, c.call(ctx, http.MethodPost, "/v1/upgrade/resume", nil, &out)
 }

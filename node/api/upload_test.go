@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"io"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -15,7 +14,7 @@ import (
 	"vmctl/store/bubbletest"
 )
 
-type discardingUploader struct{}
+type discardingUploader struct{ ImageCacheManager }
 
 func (discardingUploader) UploadImage(_ context.Context, _ string, _ int64, content io.Reader) (Image, error) {
 	_, err := io.Copy(io.Discard, content)
@@ -36,7 +35,8 @@ func TestStalledUploadEnds(t *testing.T) {
 	route := routes[slices.IndexFunc(routes, func(r Route) bool { return r.Pattern == "PUT "+uploadPath })]
 	for cancelled, want := range map[bool]time.Duration{false: uploadIdleTimeout, true: 0} {
 		bubbletest.Test(t, func(t *testing.T) {
-			b := &Backend{Uploader: discardingUploader{}, Jobs: &JobList{}, Log: slog.New(slog.DiscardHandler)}
+			b := panickingBackend()
+			b.Images = discardingUploader{}
 			server, client := net.Pipe()
 			w, done := connRecorder{httptest.NewRecorder(), server}, make(chan struct{})
 			go func() {

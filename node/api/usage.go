@@ -73,19 +73,11 @@ type NICUsage struct {
 	Dropped         int64  `json:"dropped"`
 }
 
-// UsageReporter returns the resource counters of nodes and their guests.
-type UsageReporter interface {
-	// Usage returns the counters of this node.
-	Usage(ctx context.Context) (NodeUsage, error)
-	// PeerUsage returns the counters that the other node of a cluster of two reports.
-	PeerUsage(ctx context.Context) (NodeUsage, error)
-}
-
 func (b *Backend) showUsage(r request) (NodeUsage, error) {
 	if r.flag("peer") {
-		return b.Measurer.PeerUsage(r.Context())
+		return b.Usage.PeerUsage(r.Context())
 	}
-	return b.Measurer.Usage(r.Context())
+	return b.Usage.Usage(r.Context())
 }
 
 // Usage returns the resource counters of the agent's node and its guests.

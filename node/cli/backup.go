@@ -25,7 +25,7 @@ func backupClient(c *cli.Context) api.BackupClient { return api.BackupClient{Cli
 // and a function that clears the progress line.
 func backupProgress(c *cli.Context) (onProgress func(api.BackupProgress) error, done func()) {
 	update, done := snapshotProgress(c)
-	return func(w api.BackupProgress) error { return update(w.SnapshotWork) }, done
+	return func(w api.BackupProgress) error { return update(w.SnapshotProgress) }, done
 }
 
 func backupRunCommand() *cli.Command {

@@ -41,7 +41,7 @@ func exportCommand() *cli.Command {
 func transferProgress(c *cli.Context) (onProgress func(api.ImportExportProgress) error, done func()) {
 	line := newProgressLine(c)
 	return func(w api.ImportExportProgress) error {
-		line.Set(snapshotProgressText(w.SnapshotWork) + remainingText(w.RemainingSeconds))
+		line.Set(snapshotProgressText(w.SnapshotProgress) + remainingText(w.RemainingSeconds))
 		return nil
 	}, line.Clear
 }

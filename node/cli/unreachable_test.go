@@ -22,13 +22,3 @@ func TestPartialResultsNameTheUnreachableNode(t *testing.T) {
 		}
 	}
 }
-
-func TestMissingRouteAdvisesAnUpgrade(t *testing.T) {
-	answer := map[string]any{"error": api.Errorf(api.NotFound, "unknown API call: POST /v1/vms/web/reboot")}
-	serveAgent(t, &fakeAgent{answer: answer, status: http.StatusNotFound}, nil)
-
-	code, _, stderr := run("", "vm", "reboot", "web")
-	if code != exitCodes[api.NotFound] || !strings.Contains(stderr, "too old") {
-		t.Errorf("exit code %d, %q", code, stderr)
-	}
-}

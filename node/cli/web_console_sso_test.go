@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"log/slog"
 	"reflect"
 	"strings"
 	"testing"
@@ -11,17 +10,23 @@ import (
 )
 
 // fakeSSO has fixed settings, and records the requested ones.
-type fakeSSO chan api.SSO
+type fakeSSO struct {
+	api.AccessManager
+	requests chan api.SSO
+}
 
 func (fakeSSO) SSO() (api.SSO, error) {
 	return api.SSO{Issuer: "issuer", CA: "old", Roles: []api.GroupRole{{Role: api.Look, Group: "all"}}}, nil
 }
-func (f fakeSSO) SetSSO(_ context.Context, s api.SSO) (api.SSO, error) { f <- s; return s, nil }
-func (f fakeSSO) DisableSSO() error                                    { f <- api.SSO{}; return nil }
+func (f fakeSSO) SetSSO(_ context.Context, s api.SSO) (api.SSO, error) {
+	f.requests <- s
+	return s, nil
+}
+func (f fakeSSO) DisableSSO() error { f.requests <- api.SSO{}; return nil }
 
 func TestWebConsoleSSOFlags(t *testing.T) {
-	requests := make(fakeSSO, 9)
-	serveAgent(t, (&api.Backend{SSO: requests, Log: slog.New(slog.DiscardHandler)}).Handler(), nil)
+	requests := make(chan api.SSO, 9)
+	serveAccess(t, fakeSSO{requests: requests})
 	run := func(args, input string) error {
 		var out strings.Builder
 		return newApp(strings.NewReader(input), &out, &out).RunContext(t.Context(), strings.Fields("vmctl console sso "+args))
@@ -56,7 +61,7 @@ func TestWebConsoleTOTPNeedsAnAgentThatKnowsIt(t *testing.T) {
 }
 
 func TestWebConsoleSSOWarnsOfAddresses(t *testing.T) {
-	serveAgent(t, (&api.Backend{SSO: make(fakeSSO, 9), Log: slog.New(slog.DiscardHandler)}).Handler(), nil)
+	serveAccess(t, fakeSSO{requests: make(chan api.SSO, 9)})
 
 	for claim, want := range map[string]bool{"email": true, "user.email": true, "phone_number": true, "groups": false, "email.groups": false} {
 		code, _, stderr := run("", "console", "sso", "--groups-claim", claim)

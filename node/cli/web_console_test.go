@@ -15,6 +15,7 @@ import (
 
 // fakeGatekeeper records the web console requests that reach the agent.
 type fakeGatekeeper struct {
+	api.AccessManager
 	options  chan api.ConsoleOptions
 	accounts chan api.Account
 }
@@ -46,6 +47,19 @@ func (fakeGatekeeper) RemoveAccount(name string) error {
 	return nil
 }
 
+// guestlessRouter is the router of a node without guests.
+type guestlessRouter struct{ api.Router }
+
+func (guestlessRouter) GuestName(text string) string { return text }
+
+// serveAccess starts an agent that serves only the routes of access.
+func serveAccess(t *testing.T, access api.AccessManager) {
+	adopted := make(chan struct{})
+	close(adopted)
+	backend := &api.Backend{Access: access, Router: guestlessRouter{}, Jobs: new(api.JobList), Adopted: adopted, Log: slog.New(slog.DiscardHandler)}
+	serveAgent(t, backend.Handler(), nil)
+}
+
 type consoleResult struct {
 	out, stderr string
 	err         error
@@ -54,8 +68,8 @@ type consoleResult struct {
 // startConsoleAgent starts a fake agent and returns a function that runs `vmctl console` with the
 // given arguments and standard input.
 func startConsoleAgent(t *testing.T) (fakeGatekeeper, func(args, input string) consoleResult) {
-	k := fakeGatekeeper{make(chan api.ConsoleOptions, 9), make(chan api.Account, 9)}
-	serveAgent(t, (&api.Backend{Gatekeeper: k, Log: slog.New(slog.DiscardHandler)}).Handler(), nil)
+	k := fakeGatekeeper{options: make(chan api.ConsoleOptions, 9), accounts: make(chan api.Account, 9)}
+	serveAccess(t, k)
 	return k, func(args, input string) consoleResult {
 		var out, errOut strings.Builder
 		err := newApp(strings.NewReader(input), &out, &errOut).RunContext(t.Context(), strings.Fields("vmctl console "+args))

@@ -40,7 +40,6 @@ var (
 type LoadHistoryRecorder struct {
 	Path   string // of the history database
 	Source api.UsageReporter
-	Others api.OthersUsageReporter
 	Log    *slog.Logger
 
 	mu     sync.Mutex
@@ -78,7 +77,7 @@ func (k *LoadHistoryRecorder) sample(ctx context.Context) (all []api.NodeUsage) 
 	if usage, err := k.Source.Usage(ctx); err == nil {
 		all = append(all, usage)
 	}
-	return append(all, k.Others.OthersUsage(ctx)...)
+	return append(all, k.Source.OthersUsage(ctx)...)
 }
 
 // open returns the database, opening it if necessary. A corrupt file is renamed and replaced,
@@ -171,7 +170,7 @@ func slotOf(r record) int64 { return r.Time / int64(coarseInterval/time.Second) 
 // With many guests, the response has fewer and coarser points.
 const maxEntries = 50_000
 
-// History implements api.LoadHistoryReader.
+// History returns the load of all nodes since a time, as that number of points.
 func (k *LoadHistoryRecorder) History(_ context.Context, since time.Time, maxPoints int) (out api.LoadHistory, err error) {
 	out.Points = []api.LoadPoint{}
 	db, err := k.open()

@@ -66,7 +66,7 @@ func TestHistory(t *testing.T) {
 			},
 			peerDown: func(passed time.Duration) bool { return passed < 30*time.Minute },
 		}
-		k.Source, k.Others = measurer, measurer
+		k.Source = measurer
 		samples := 0
 		for range 2 { // the second run is the restarted agent
 			ctx, cancel := context.WithTimeout(t.Context(), time.Hour+time.Second)

@@ -77,7 +77,7 @@ func NewRouter(node string, guests *guest.Manager, peers *cluster.Peers) Router 
 // ownerWaitTimeout limits how long a request waits for its guest's owner to become known.
 const ownerWaitTimeout = 2 * time.Second
 
-// Route implements api.GuestRequestRouter. It returns a transport to the node that owns the named guest,
+// Route implements api.Router. It returns a transport to the node that owns the named guest,
 // or nil if this node should handle the request.
 func (r Router) Route(guestName string) (toOwner http.RoundTripper, _ error) {
 	g, err := r.guests.Lookup(guestName)
@@ -127,10 +127,10 @@ func (r Router) GuestName(nameOrUUID string) string {
 	return name
 }
 
-// PeerNames implements api.PeerRouter.
+// PeerNames implements api.Router.
 func (r Router) PeerNames() []string { return r.peers.Names() }
 
-// RouteToNode implements api.PeerRouter.
+// RouteToNode implements api.Router.
 func (r Router) RouteToNode(name string) (http.RoundTripper, error) {
 	if !slices.Contains(r.PeerNames(), name) {
 		return nil, api.Errorf(api.NotFound, "no node is named %.70q", name).WithHint("`vmctl cluster status` lists them.")

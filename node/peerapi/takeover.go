@@ -6,7 +6,7 @@ import (
 	"vmctl/node/api"
 )
 
-// FindTakeover implements api.StoppedGuestRouter.
+// FindTakeover implements api.Router.
 func (r Router) FindTakeover(ctx context.Context, guestName string) (owner, replicaNode string) {
 	g, err := r.guests.Lookup(guestName)
 	if err != nil {
@@ -18,7 +18,7 @@ func (r Router) FindTakeover(ctx context.Context, guestName string) (owner, repl
 	return g.OwnerName(), replicaNode
 }
 
-// TakeOverForCommand implements api.StoppedGuestRouter.
+// TakeOverForCommand implements api.Router.
 func (r Router) TakeOverForCommand(ctx context.Context, guestName string) (isOwner bool, _ error) {
 	g, err := r.guests.Lookup(guestName)
 	if err != nil {

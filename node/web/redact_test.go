@@ -37,7 +37,18 @@ func TestEventsHideWhatARoleMayNotRead(t *testing.T) {
 	}
 }
 
-type refusingAgent struct{ api.Migrator }
+type refusingAgent struct {
+	api.Router
+	api.ImageCacheManager
+}
+
+func (refusingAgent) GuestName(name string) string { return name }
+
+func (refusingAgent) PeerNames() []string { return nil }
+
+func (refusingAgent) FindTakeover(context.Context, string) (owner, replicaNode string) { return "", "" }
+
+func (refusingAgent) TakeOverForCommand(context.Context, string) (bool, error) { return false, nil }
 
 func (refusingAgent) Route(string) (http.RoundTripper, error) { return nil, nil }
 
@@ -47,7 +58,9 @@ func (refusingAgent) UploadImage(context.Context, string, int64, io.Reader) (api
 
 // newSiteWithAPI serves the real routes behind the console.
 func newSiteWithAPI(t *testing.T) *site {
-	backend := &api.Backend{Router: refusingAgent{}, Uploader: refusingAgent{}, Jobs: new(api.JobList), Log: slog.New(slog.DiscardHandler)}
+	adopted := make(chan struct{})
+	close(adopted)
+	backend := &api.Backend{Router: refusingAgent{}, Images: refusingAgent{}, Adopted: adopted, Jobs: new(api.JobList), Log: slog.New(slog.DiscardHandler)}
 	return newSite(t, func(w http.ResponseWriter, r *http.Request) {
 		backend.Handler().ServeHTTP(w, r.WithContext(api.WithCaller(r.Context(), api.ClaimedCaller(r.Header))))
 	})

@@ -96,13 +96,13 @@ func (k *Authenticator) isCurrentSSO(revision string) bool {
 	return err == nil && settings.Revision == revision
 }
 
-// SSO implements api.SSOManager.
+// SSO implements api.AccessManager.
 func (k *Authenticator) SSO() (api.SSO, error) {
 	settings, err := k.loadSSO()
 	return settings.withoutSecret(), err
 }
 
-// SetSSO implements api.SSOManager. A change of the roles alone needs no provider, so access can be withdrawn while that is away.
+// SetSSO implements api.AccessManager. A change of the roles alone needs no provider, so access can be withdrawn while that is away.
 func (k *Authenticator) SetSSO(ctx context.Context, in api.SSO) (api.SSO, error) {
 	previous, err := k.loadSSO()
 	if err != nil {
@@ -133,7 +133,7 @@ func (k *Authenticator) SetSSO(ctx context.Context, in api.SSO) (api.SSO, error)
 	return next.withoutSecret(), nil
 }
 
-// DisableSSO implements api.SSOManager.
+// DisableSSO implements api.AccessManager.
 func (k *Authenticator) DisableSSO() error {
 	err := k.sso.Set(ssoKey, nil)
 	if err == nil {

@@ -46,7 +46,7 @@ func NewAttacher(base service.Base, editor *guests.Editor, archives ...Archive) 
 	return &Attacher{Base: base, editor: editor, archives: archives, failures: map[*attachedDevice]string{}}
 }
 
-// Attach implements api.DiskAttacher.
+// Attach gives a guest a disk of a snapshot, a backup or a recovery point.
 func (at *Attacher) Attach(ctx context.Context, guestName string, o api.AttachOptions) (api.VM, error) {
 	g, err := at.OwnedGuest(guestName)
 	if err != nil {

@@ -62,7 +62,7 @@ func (ir *InstantRestorer) beginServing(g *guest.Guest, from records.InstantRest
 	return served.disks, func() { ir.served.CompareAndDelete(g.ID, served) }
 }
 
-// FinishRestore implements api.RestoreFinisher. Losses are accepted only while it runs, so that no later fault turns into zeroes unseen.
+// FinishRestore completes an instant restore. Losses are accepted only while it runs, so that no later fault turns into zeroes unseen.
 func (ir *InstantRestorer) FinishRestore(ctx context.Context, guestName string, o api.FinishRestoreOptions, progress func(api.BackupProgress),
 ) (work api.BackupProgress, _ error) {
 	g, err := ir.OwnedGuest(guestName)
@@ -70,7 +70,7 @@ func (ir *InstantRestorer) FinishRestore(ctx context.Context, guestName string, 
 		return work, err
 	}
 	op := "finish the restore of " + g.Name()
-	work.SnapshotWork = api.SnapshotProgress{VM: g.Name(), Phase: api.BackupCopying}
+	work.SnapshotProgress = api.SnapshotProgress{VM: g.Name(), Phase: api.BackupCopying}
 
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)

@@ -55,7 +55,7 @@ func (ir *InstantRestorer) restoreInstant(ctx context.Context, found storedBacku
 			WithHint("Omit --instant, or restore to a new guest with --as NAME.")
 	}
 	work = api.BackupProgress{Place: found.target.Name, Backup: &view}
-	work.SnapshotWork = api.SnapshotProgress{VM: name, Snapshot: found.Name, Phase: api.SnapshotStarting}
+	work.SnapshotProgress = api.SnapshotProgress{VM: name, Snapshot: found.Name, Phase: api.SnapshotStarting}
 	progress(work)
 
 	err = ir.Guests.DoCreation(ctx, operation.Create, name, func(ctx context.Context, op *guest.Creation) error {

@@ -21,7 +21,7 @@ import (
 // The limits of a new key. Whoever has the repository can try keys at leisure.
 const minKeyLength, maxKeyLength = 12, 4096
 
-// Rekey implements api.TargetRekeyer. The commit point is the target's record with the new key. That record keeps the
+// Rekey implements api.BackupTargetManager. The commit point is the target's record with the new key. That record keeps the
 // former keys, so the nodes can open the repository at every step, and also the disks that are not mounted now.
 func (ts *Targets) Rekey(ctx context.Context, targetName string, o api.RekeyOptions) (_ api.RekeyedTarget, err error) {
 	defer func() { err = targetError("change the key of target "+targetName, err) }()

@@ -222,7 +222,7 @@ func (m *Maintainer) checkPoints(ctx context.Context, name string, store *snapsh
 
 	broken, _ := describeBroken(ctx, store, found)
 	work.Place = name
-	work.SnapshotWork = api.SnapshotProgress{Phase: api.SnapshotDone, Progress: 1}
+	work.SnapshotProgress = api.SnapshotProgress{Phase: api.SnapshotDone, Progress: 1}
 	work.Check = &api.BackupCheck{
 		Backups: found.Snapshots, ReadBytes: found.Bytes, Damaged: found.Damaged, Healed: found.Healed, Broken: broken, ReadOnly: found.ReadOnly,
 	}

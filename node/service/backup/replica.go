@@ -91,7 +91,7 @@ func (rn *Runner) takeOnPartner(ctx context.Context, g *guest.Guest, o api.Backu
 		NoMemory: o.NoMemory, After: api.Time{Time: time.Now().Add(-maxReplicaAge)},
 	}
 	partner := rn.client(rn.Peers.PartnerOf(g.ID))
-	work, err := partner.KeepReplica(ctx, g.ID, options, func(w api.ReplicaBackupProgress) error { progress(w.SnapshotWork); return nil })
+	work, err := partner.KeepReplica(ctx, g.ID, options, func(w api.ReplicaBackupProgress) error { progress(w.SnapshotProgress); return nil })
 	if err != nil {
 		return snap, err
 	}

@@ -146,7 +146,7 @@ func (rs *Restorer) restore(ctx context.Context, found storedBackup, o api.Backu
 	}
 	view := found.view()
 	work = api.BackupProgress{Place: found.target.Name, Backup: &view}
-	work.SnapshotWork = api.SnapshotProgress{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
+	work.SnapshotProgress = api.SnapshotProgress{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
 	progress(work)
 	snap, lost, err := rs.targets.fetchOrSalvage(ctx, found, o, func(read int64) {
 		update := work
@@ -160,18 +160,18 @@ func (rs *Restorer) restore(ctx context.Context, found storedBackup, o api.Backu
 		return work, err
 	}
 	defer func() { work.Lost = lost }()
-	snapshotProgress := func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) }
+	snapshotProgress := func(s api.SnapshotProgress) { work.SnapshotProgress = s; progress(work) }
 	restore := api.RestoreOptions{DiscardCurrent: o.DiscardCurrent, NoMemory: o.NoMemory, Force: o.Force, GuestSize: o.GuestSize}
 	g := rs.Guests.Get(found.VM)
 	switch {
 	case o.As != "":
 		clone := api.CloneOptions{Name: o.As, Start: o.Start, Force: o.Force, GuestSize: o.GuestSize}
-		work.SnapshotWork, err = rs.cloner.CloneSnapshot(ctx, found.VM, snap.ID, clone, snapshotProgress)
+		work.SnapshotProgress, err = rs.cloner.CloneSnapshot(ctx, found.VM, snap.ID, clone, snapshotProgress)
 		return work, err
 	case g == nil:
-		work.SnapshotWork, err = rs.cloner.RecreateDeletedGuest(ctx, snap.ID, found.Spec.Name, restore, snapshotProgress)
+		work.SnapshotProgress, err = rs.cloner.RecreateDeletedGuest(ctx, snap.ID, found.Spec.Name, restore, snapshotProgress)
 	default:
-		work.SnapshotWork, err = rs.restorer.RestoreSnapshot(ctx, found.VM, snap.ID, restore, snapshotProgress)
+		work.SnapshotProgress, err = rs.restorer.RestoreSnapshot(ctx, found.VM, snap.ID, restore, snapshotProgress)
 	}
 	if err != nil || !o.Start {
 		return work, err

@@ -71,7 +71,7 @@ func (rt *Tester) TestBackup(ctx context.Context, guestName string, o api.Backup
 	found = rt.targets.withCurrentName(found)
 	view, op := found.view(), "test the backup of "+found.Spec.Name
 	work = api.BackupProgress{Place: found.target.Name, Backup: &view}
-	work.SnapshotWork = api.SnapshotProgress{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
+	work.SnapshotProgress = api.SnapshotProgress{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
 	progress(work)
 	if err := rt.checkTestResources(found.Snapshot); err != nil && !o.Force {
 		return work, api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Test it on another node, or when resources are free. --force tries anyway.")
@@ -86,7 +86,7 @@ func (rt *Tester) TestBackup(ctx context.Context, guestName string, o api.Backup
 	if err == nil && failed == "" {
 		var snap snapshot.Snapshot
 		if snap, err = rt.targets.fetch(ctx, found, readProgress); err == nil {
-			took, failed, err = rt.bootTestGuest(ctx, snap, o, func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) })
+			took, failed, err = rt.bootTestGuest(ctx, snap, o, func(s api.SnapshotProgress) { work.SnapshotProgress = s; progress(work) })
 		}
 	}
 	if errors.Is(err, errNoBootSignal) && rt.lacksBootSignal(found.VM, o) {

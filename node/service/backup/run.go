@@ -67,14 +67,14 @@ func (rn *Runner) Backup(ctx context.Context, guestName string, o api.BackupOpti
 	}
 	defer unlock()
 	work.Place, work.VM = target.Name, g.Name()
-	snap, warnings, err := rn.take(ctx, g, o, func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) })
+	snap, warnings, err := rn.take(ctx, g, o, func(s api.SnapshotProgress) { work.SnapshotProgress = s; progress(work) })
 	if err != nil {
 		return work, err
 	}
 	if err := rn.queueCopy(ctx, g.ID, target.Name, snap); err != nil {
 		return work, err
 	}
-	work.SnapshotWork = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.BackupCopying, TotalBytes: snap.Bytes, Warnings: warnings}
+	work.SnapshotProgress = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.BackupCopying, TotalBytes: snap.Bytes, Warnings: warnings}
 	view, err := rn.copyAndRecord(ctx, target, snap, func(read int64) {
 		update := work
 		update.DoneBytes, update.Progress = read, float64(read)/float64(max(snap.Bytes, 1))

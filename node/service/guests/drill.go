@@ -36,7 +36,7 @@ const (
 	drillMargin = 5 * time.Second
 )
 
-// Drill implements api.Driller.
+// Drill stops renewing one guest's lease, until its partner has taken it over.
 func (d Driller) Drill(ctx context.Context, guestName string, options api.DrillOptions) (result api.Drill, err error) {
 	g, err := d.Power.OwnedGuest(guestName)
 	if err != nil {

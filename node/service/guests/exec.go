@@ -18,7 +18,7 @@ import (
 // Executor runs programs in guests through their guest agents.
 type Executor struct{ service.Base }
 
-// Exec implements api.GuestExecutor. It is no operation, so a long program delays neither a migration nor a backup.
+// Exec runs a program in a guest. It is no operation, so a long program delays neither a migration nor a backup.
 func (e Executor) Exec(ctx context.Context, guestName string, options api.ExecOptions) (api.ExecResult, error) {
 	stdin, err := options.Stdin()
 	err = cmp.Or(options.Check(), err)

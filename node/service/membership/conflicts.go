@@ -19,7 +19,7 @@ import (
 	"vmctl/node/web"
 )
 
-// Conflicts raises alarms about changes that nodes have made independently and that cannot both hold. It implements api.ConflictResolver.
+// Conflicts raises alarms about changes that nodes have made independently and that cannot both hold.
 // The alarms follow from the stored records, so every node raises them, however the changes have met.
 type Conflicts struct{ service.Base }
 

@@ -26,7 +26,7 @@ import (
 	"vmctl/vm/wait"
 )
 
-// Service creates, joins, grows, shrinks and leaves the cluster. It implements api.ClusterManager and api.ClusterGrower.
+// Service creates, joins, grows, shrinks and leaves the cluster. It implements api.ClusterManager.
 type Service struct {
 	service.Base
 	core               *lease.Driver

@@ -21,7 +21,7 @@ import (
 )
 
 // Tiebreaker configures the lease duration and what prevents split brain: a witness, fencing or a preferred node. It
-// implements api.WitnessManager and api.TiebreakerManager.
+// implements api.TiebreakerManager.
 type Tiebreaker struct {
 	service.Base
 	core     *lease.Driver

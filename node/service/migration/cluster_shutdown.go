@@ -29,7 +29,7 @@ const replicaReserve = 15 * time.Second
 // resyncTime limits the resync of a replica that was behind before the shutdown.
 const resyncTime = 10 * time.Minute
 
-// ShutDownCluster implements api.ClusterStopper. Several nodes may run it at once, as the clients of one UPS do.
+// ShutDownCluster implements api.MaintenanceManager. Several nodes may run it at once, as the clients of one UPS do.
 func (d *Drainer) ShutDownCluster(ctx context.Context, options api.ClusterShutdownOptions) (api.ClusterShutdownResult, error) {
 	ctx = context.WithoutCancel(ctx)
 	onAll := func(nodes []string, step api.ShutdownStep) []api.ShutDownNode {
@@ -59,7 +59,7 @@ func (d *Drainer) ShutDownCluster(ctx context.Context, options api.ClusterShutdo
 }
 
 func (d *Drainer) requestStep(ctx context.Context, node string, request api.ShutdownStepRequest) api.ShutDownNode {
-	var stopper api.ClusterStopper = d
+	takeStep := d.TakeShutdownStep
 	if node != d.Node {
 		if !d.Peers.IsReachable(node) {
 			return api.ShutDownNode{Node: node, Problem: "it does not answer"}
@@ -67,10 +67,10 @@ func (d *Drainer) requestStep(ctx context.Context, node string, request api.Shut
 
 		client := peerapi.Client(d.Peers, node)
 		defer client.Close()
-		stopper = client
+		takeStep = client.TakeShutdownStep
 	}
 
-	result, err := stopper.TakeShutdownStep(ctx, request)
+	result, err := takeStep(ctx, request)
 	if err != nil {
 		result.Problem = api.AsError(err).Message
 	}
@@ -107,7 +107,7 @@ func (d *Drainer) shutDownAlone(ctx context.Context, node string) api.ShutDownNo
 	return result
 }
 
-// TakeShutdownStep implements api.ClusterStopper.
+// TakeShutdownStep implements api.MaintenanceManager.
 func (d *Drainer) TakeShutdownStep(ctx context.Context, request api.ShutdownStepRequest) (api.ShutDownNode, error) {
 	ctx, cancel := d.shutdownContext(ctx, cmp.Or(service.Seconds(request.Options.TimeoutSeconds), d.shutdownTimeout))
 	defer cancel()

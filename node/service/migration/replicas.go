@@ -89,7 +89,7 @@ func (d *Drainer) replicaProgress(ctx context.Context, g *guest.Guest) (progress
 	return fmt.Sprint(v.Replica.Node, v.Replica.Progress, seed.Node, seed.Progress), seed
 }
 
-// DrainWithReplicas implements api.ReplicaDrainer.
+// DrainWithReplicas implements api.MaintenanceManager.
 func (d *Drainer) DrainWithReplicas(ctx context.Context) (api.MaintenanceResult, error) {
 	if !d.hasThirdNode() {
 		return api.MaintenanceResult{}, api.Errorf(api.Conflict, "drain the replicas of node %s: there is no third node to take them", d.Node).

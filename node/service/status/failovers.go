@@ -72,7 +72,7 @@ func (s *Service) failoverEvents(filter api.EventFilter) iter.Seq2[api.Event, er
 	}
 }
 
-// Failovers implements api.IncidentReporter.
+// Failovers implements api.StatusReporter.
 func (s *Service) Failovers(ctx context.Context, since time.Time) ([]api.Failover, error) {
 	filter := api.EventFilter{Failovers: true}
 	if !since.IsZero() {

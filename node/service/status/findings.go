@@ -10,7 +10,7 @@ import (
 	"vmctl/node/doctor"
 )
 
-// ExamineCluster implements api.ClusterExaminer.
+// ExamineCluster implements api.SupportReporter.
 func (s *Support) ExamineCluster(ctx context.Context) ([]api.Finding, error) {
 	status, err := s.status.Status(ctx)
 	if err != nil {

@@ -21,9 +21,8 @@ func (s *Service) judge(status *api.Status) {
 	}
 }
 
-// Without implements api.FailoverPredictor. Only an older release asks with localOnly. It gets what it cannot decide itself:
-// the outcomes for the running guests of this node and of the failed one.
-func (s *Service) Without(ctx context.Context, failed string, localOnly bool) ([]api.FailoverPrediction, error) {
+// Without implements api.StatusReporter.
+func (s *Service) Without(ctx context.Context, failed string) ([]api.FailoverPrediction, error) {
 	var cluster *api.Cluster
 	if view, err := s.reporter.Cluster(ctx); err == nil {
 		cluster = &view
@@ -33,15 +32,9 @@ func (s *Service) Without(ctx context.Context, failed string, localOnly bool) ([
 		return nil, err
 	}
 	site := s.site(cluster, s.viewer.viewWithOwners(ctx, s.Guests.List(), s.viewer.RemoteVMs(ctx)))
-	isOmitted := map[string]bool{}
-	for _, g := range site.Guests {
-		isOmitted[g.Name] = localOnly && (!g.Run || g.Owner != s.Node && g.Owner != failure.Host)
-	}
 	list := []api.FailoverPrediction{}
 	for _, o := range site.Without(failure) {
-		if !isOmitted[o.Guest] {
-			list = append(list, viewOutcome(o, cluster))
-		}
+		list = append(list, viewOutcome(o, cluster))
 	}
 	return list, nil
 }

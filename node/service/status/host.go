@@ -64,7 +64,7 @@ func (h *Host) notifyTargets() []api.NotifyTarget {
 	return list
 }
 
-// NotifyTest implements api.MaintenanceManager. It sends a test event to every notification target.
+// NotifyTest sends a test event to every notification target.
 func (h *Host) NotifyTest(ctx context.Context) ([]api.NotifyTest, error) {
 	if len(h.notifier.TargetStatuses()) == 0 {
 		return nil, api.Errorf(api.Conflict, "send a test notification: the config file names no target").

@@ -13,7 +13,7 @@ import (
 	"vmctl/node/peerapi"
 )
 
-// Overview implements api.IncidentReporter.
+// Overview implements api.StatusReporter.
 func (s *Service) Overview(ctx context.Context) (api.Status, error) {
 	if peerapi.IsFromPeer(ctx) { // a node that asks for itself wants only this node's facts
 		return s.Status(ctx)

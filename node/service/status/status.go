@@ -66,7 +66,7 @@ func (s *Service) Standing(ctx context.Context, localOnly bool) []api.NodeAlarms
 // loginPrompt matches getty's prompt, with or without a host name.
 var loginPrompt = regexp.MustCompile(`(?m)^(\S+ )?login: `)
 
-// LoginStatus implements api.LoginProber.
+// LoginStatus implements api.StatusReporter.
 func (s *Service) LoginStatus(ctx context.Context, guestName string) (status api.LoginStatus, err error) {
 	g, err := s.OwnedGuest(guestName)
 	if err != nil {

@@ -67,7 +67,7 @@ func (s *Support) ExamineHost(ctx context.Context) (findings []api.Finding) {
 	return viewFindings(slices.Concat(host, sectors, doctor.CheckStopOrder(ctx, places.Pools), doctor.CheckEncryption(ctx, places)))
 }
 
-// Bridges implements api.BridgeLister.
+// Bridges implements api.SupportReporter.
 func (s *Support) Bridges() ([]string, error) {
 	names, err := network.Bridges()
 	slices.Sort(names)

@@ -54,7 +54,7 @@ func (i *ImageCache) RemoveImage(ctx context.Context, name string) error {
 	return err
 }
 
-// UploadImage stores an uploaded file. It implements api.ImageUploader.
+// UploadImage stores an uploaded file. It implements api.ImageCacheManager.
 func (i *ImageCache) UploadImage(ctx context.Context, name string, size int64, content io.Reader) (api.Image, error) {
 	entry, err := i.DownloadCache.Upload(ctx, name, size, content)
 	if errors.Is(err, disk.ErrInvalidRequest) {

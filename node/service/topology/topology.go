@@ -159,7 +159,7 @@ func (s *Service) Run(ctx context.Context) {
 	(&placer{Base: s.Base, grown: s.grown}).Run(ctx)
 }
 
-// PlaceGuest implements api.GuestPlacer.
+// PlaceGuest chooses the owner of a new guest, and changes nothing.
 func (s *Service) PlaceGuest(ctx context.Context, spec specs.Spec) (api.GuestPlacement, error) {
 	return s.Current().PlaceGuest(ctx, spec)
 }

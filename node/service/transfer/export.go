@@ -81,7 +81,7 @@ func (e *Exporter) export(ctx context.Context, name string, file *repository.Tar
 ) (work api.ImportExportProgress, err error) {
 	work.Path = o.Path
 	err = e.withSnapshot(ctx, name, o, reportTo(&work, progress), func(from *snapshot.Store, snap snapshot.Snapshot) error {
-		work.SnapshotWork = api.SnapshotProgress{VM: name, Snapshot: snap.Name, Phase: api.ExportWriting, TotalBytes: snap.Bytes}
+		work.SnapshotProgress = api.SnapshotProgress{VM: name, Snapshot: snap.Name, Phase: api.ExportWriting, TotalBytes: snap.Bytes}
 		work, err = writeArchive(ctx, file, from, snap, work, progress)
 		return err
 	})
@@ -91,7 +91,7 @@ func (e *Exporter) export(ctx context.Context, name string, file *repository.Tar
 // reportTo passes a snapshot's progress on as a part of work.
 func reportTo(work *api.ImportExportProgress, progress func(api.ImportExportProgress)) func(api.SnapshotProgress) {
 	return func(update api.SnapshotProgress) {
-		work.SnapshotWork = update
+		work.SnapshotProgress = update
 		progress(*work)
 	}
 }

@@ -121,7 +121,7 @@ func (e *Exporter) runExportJob(ctx context.Context, g *guest.Guest, o api.Expor
 ) (work api.ImportExportProgress, err error) {
 	work.Path, o.NoMemory = o.Path, true
 	err = e.withSnapshot(ctx, g.Name(), o, reportTo(&work, progress), func(from *snapshot.Store, snap snapshot.Snapshot) error {
-		work.SnapshotWork, work.Guest = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.ExportWriting}, exportedGuestView(snap)
+		work.SnapshotProgress, work.Guest = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.ExportWriting}, exportedGuestView(snap)
 		work.Guest.Memory, work.Warnings = false, portabilityWarnings(snap.Spec)
 		for i, d := range snap.Disks {
 			onBoard := i < len(snap.Spec.Disks) && snap.Spec.Disks[i].IsFirmwareOrTPM()

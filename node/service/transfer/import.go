@@ -118,12 +118,12 @@ func (im *Importer) importFromPath(ctx context.Context, op *guest.Creation, o ap
 		}
 	}
 	name := work.VM
-	snapshotProgress := func(s api.SnapshotProgress) { work.SnapshotWork = s; progress(work) }
+	snapshotProgress := func(s api.SnapshotProgress) { work.SnapshotProgress = s; progress(work) }
 	if o.Name != "" {
 		clone := api.CloneOptions{Name: o.Name, Start: o.Start, Force: o.Force}
-		work.SnapshotWork, err = im.cloner.CloneSnapshot(ctx, snap.VM, snap.ID, clone, snapshotProgress)
+		work.SnapshotProgress, err = im.cloner.CloneSnapshot(ctx, snap.VM, snap.ID, clone, snapshotProgress)
 	} else {
-		work.SnapshotWork, err = im.cloner.RecreateDeletedGuest(ctx, snap.ID, name, api.RestoreOptions{NoMemory: o.NoMemory, Force: o.Force}, snapshotProgress)
+		work.SnapshotProgress, err = im.cloner.RecreateDeletedGuest(ctx, snap.ID, name, api.RestoreOptions{NoMemory: o.NoMemory, Force: o.Force}, snapshotProgress)
 		work.Warnings = append(work.Warnings, snapshots.SameIdentityWarning(name))
 	}
 	if err != nil {
