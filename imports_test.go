@@ -44,6 +44,7 @@ var layers = []string{
 	"node/replication/checkpoint",
 	"node/replication/mirror node/replication/replica",
 	"node/replication/ledger node/replication/undo snapshot",
+	"node/protocol",
 	"vm",
 	"ha/wire",
 	"ha store",

@@ -86,14 +86,11 @@ func TestOutcomes(t *testing.T) {
 		"a stopped guest and maintenance": {
 			func(s *Site, g *Guest) { s.Hosts[1].Maintenance, g.Run = true, false }, powerA, Startable, "after its maintenance", false, true,
 		},
-		"a full database":     {func(s *Site, _ *Guest) { s.Hosts[1].CannotStore = true }, powerA, StaysDown, "its database", true, false},
-		"a small partner":     {func(s *Site, _ *Guest) { s.Hosts[1].Capacity.Memory = 39 }, powerA, StaysDown, "too little memory", true, false},
-		"one of unknown size": {func(s *Site, _ *Guest) { s.Hosts[1].Capacity.Memory = 0 }, powerA, Resumes, "", false, true},
-		"a host label":        {func(_ *Site, g *Guest) { g.HostLabels = []string{"rack=1"} }, powerA, Resumes, "lacks its host label rack=1", true, false},
-		"and in a pair":       {func(s *Site, g *Guest) { s.Grown, g.HostLabels = false, []string{"x=1"} }, powerA, Resumes, "label x=1", true, false},
-		"whose older host shows none": {
-			func(s *Site, g *Guest) { s.Grown, g.HostLabels, g.OlderHost = false, []string{"x=1"}, "b" }, powerA, Resumes, "", false, true,
-		},
+		"a full database":        {func(s *Site, _ *Guest) { s.Hosts[1].CannotStore = true }, powerA, StaysDown, "its database", true, false},
+		"a small partner":        {func(s *Site, _ *Guest) { s.Hosts[1].Capacity.Memory = 39 }, powerA, StaysDown, "too little memory", true, false},
+		"one of unknown size":    {func(s *Site, _ *Guest) { s.Hosts[1].Capacity.Memory = 0 }, powerA, Resumes, "", false, true},
+		"a host label":           {func(_ *Site, g *Guest) { g.HostLabels = []string{"rack=1"} }, powerA, Resumes, "lacks its host label rack=1", true, false},
+		"and in a pair":          {func(s *Site, g *Guest) { s.Grown, g.HostLabels = false, []string{"x=1"} }, powerA, Resumes, "label x=1", true, false},
 		"a vote that shuts down": {func(s *Site, _ *Guest) { s.Hosts[2].ShutDown = true }, powerA, StaysDown, "vote c was shut down", true, false},
 		"and then the partner":   {func(s *Site, _ *Guest) { s.Hosts[2].ShutDown = true }, powerB, Halts, "no voter would be left", true, false},
 		"etcd's only member":     {func(s *Site, _ *Guest) { s.Etcd = s.Etcd[:1] }, powerA, Resumes, "etcd would have no quorum", false, false},
@@ -103,13 +100,9 @@ func TestOutcomes(t *testing.T) {
 		"a cable for heartbeats": {
 			func(_ *Site, g *Guest) { g.Paths[0].HeartbeatOnly = true }, Failure{Uplink, "a"}, Unreachable, "reserved for heartbeats", true, false,
 		},
-		"an uplink in an upgrade": {
-			func(_ *Site, g *Guest) { g.OlderHost, g.NoEvacuation = "b", "old" }, Failure{Uplink, "a"}, Unreachable, "once b is upgraded", false, true,
-		},
 		"a stopped guest":     {stop, powerA, Startable, "started or cloned on b", false, true},
 		"and its partner":     {stop, powerB, StaysStopped, "started on a", false, true},
 		"its only copy":       {func(_ *Site, g *Guest) { g.Run, g.Covers = false, ha.LevelNone }, powerA, StaysDown, "it has a gap", true, false},
-		"one in an upgrade":   {func(_ *Site, g *Guest) { g.Run, g.Covers, g.OlderHost = false, ha.LevelNone, "b" }, powerA, StaysDown, "upgraded", false, true},
 		"a guest that's down": {func(_ *Site, g *Guest) { g.Down = "it does not run" }, powerC, StaysDown, "it does not run", true, false},
 	} {
 		site := healthySite()
@@ -149,9 +142,6 @@ func TestSummaries(t *testing.T) {
 		"1 of 1 protected guests will fail over if their host dies": func(*Site) {},
 		"1 of 1 protected guests will fail over if their host dies, and 1 stopped guest can be started on its partner": func(s *Site) {
 			add(s, "spare", func(g *Guest) { g.Run = false })
-		},
-		"1 of 1 protected guests will fail over if their host dies; stopped guests have no protection until b is upgraded": func(s *Site) {
-			add(s, "spare", func(g *Guest) { g.Run, g.OlderHost = false, "b" })
 		},
 		"1 of 1 protected guests will fail over if their host dies; the shared storage san must be redundant itself": func(s *Site) {
 			s.Guests[0].SharedPools = []string{"san", "san"}
@@ -204,7 +194,7 @@ func randomSite(r *rand.Rand) Site {
 			Name: fmt.Sprint("g", i), Owner: name(0), Partner: name(1), Vote: Vote{Name: name(2), Silent: rare()}, Run: r.IntN(4) > 0,
 			Level: levels[r.IntN(4)], Gap: "it has a gap", Reboots: rare(), IsLeft: rare(), PartnerSilent: rare(), Pending: rare(),
 			Uses: placement.Resources{Memory: 40, Tmpfs: 30}, Resident: r.IntN(2) == 0, Priority: r.IntN(2), HasDisks: !rare(),
-			CommonStorage: text("nas"), NoEvacuation: text("so"), OlderHost: text(name(1)), Bridges: []string{"br0"}[:r.IntN(2)],
+			CommonStorage: text("nas"), NoEvacuation: text("so"), Bridges: []string{"br0"}[:r.IntN(2)],
 			Paths: []Path{{Interface: "br0", Up: true}, {Interface: "eth1", Up: !rare(), HeartbeatOnly: rare()}}[:1+r.IntN(2)],
 		}
 		if site.HasWitness {
@@ -238,7 +228,7 @@ func TestVerdictMatchesEveryWhatIf(t *testing.T) {
 			for i, o := range outcomes {
 				g := site.Guests[i]
 				isDown := slices.Contains([]Fate{Halts, Pauses, Unreachable, StaysDown}, o.Fate)
-				if isDown && g.hasLevel() && g.OlderHost == "" && !o.Lost || o.Lost && (!g.hasLevel() || !strings.HasPrefix(o.Reason, "it ")) {
+				if isDown && g.hasLevel() && !o.Lost || o.Lost && (!g.hasLevel() || !strings.HasPrefix(o.Reason, "it ")) {
 					t.Fatalf("seed %d: %+v for %+v", seed, o, g)
 				}
 				if o.Lost {

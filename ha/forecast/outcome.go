@@ -89,9 +89,6 @@ func (g subject) decide(f Failure) Outcome {
 		o := lost(StaysDown, "it still runs after its stop, so it would not fail over")
 		o.isIntended = true
 		return o
-	case !g.Run && g.awaitedUpgrade() != "" && g.hasLevel() && onOwner && (f.Part == Power || f.Part == Disk && g.OlderHost != ""):
-		// Counting it would keep the site unprotected for the whole of a rolling upgrade.
-		return survives(StaysDown, "it is stopped, and stopped guests are protected only once "+g.awaitedUpgrade()+" is upgraded")
 	case onOwner && f.Part == Power:
 		return g.failOver()
 	case g.Down != "":
@@ -225,10 +222,11 @@ func (g subject) arrivalNotes() (notes string) {
 }
 
 func (g subject) missingLabel() string {
-	labels, isKnown := g.site.host(g.Partner).Labels, g.site.Grown || g.OlderHost == "" // release 0.3.0 shows none in a pair
+	labels := g.site.host(g.Partner).Labels
 	for _, label := range g.HostLabels {
 		key, value, _ := strings.Cut(label, "=")
-		if has, ok := labels[key]; isKnown && (!ok || has != value) {
+		has, ok := labels[key]
+		if !ok || has != value {
 			return label
 		}
 	}
@@ -347,8 +345,6 @@ func (g subject) withoutUplink() Outcome {
 		return survives(GoesOn, "it has no NIC on a bridge")
 	case len(g.site.Hosts) < 2:
 		return lost(Unreachable, stranded+"there is no other node")
-	case g.OlderHost != "" && (g.OlderHost == g.Owner || len(remaining) > 0):
-		return survives(Unreachable, "guests leave a host without an uplink only once "+g.OlderHost+" is upgraded")
 	case len(remaining) == 0 && !g.PartnerSilent && g.hasLevel():
 		return g.isolated(sameBridge + "; if that goes for the third vote too, the guest fails over as in `vmctl ha what-if " + g.Owner + "`")
 	case g.NoEvacuation != "":

@@ -85,9 +85,6 @@ type Guest struct {
 	Paths        []Path   // from the owner to the partner, in order of preference
 	NoEvacuation string   // why it would not migrate if it lost an uplink
 
-	// OlderHost names its owner or partner if that runs a release which neither protects stopped guests nor watches uplinks.
-	OlderHost      string
-	IgnoresFlushes bool // its replica can lose the last second of writes in a power cut of both hosts
 }
 
 // Vote is a guest's third vote.
@@ -96,7 +93,6 @@ type Vote struct {
 	IsWitness bool
 	Host      string // the cluster's host on which the witness runs, if any
 	Silent    bool
-	IsOlder   bool // its release gives no vote for a stopped guest
 }
 
 // Path is a network path between two hosts.
@@ -152,14 +148,6 @@ func (s Site) host(name string) Host {
 
 func rank(level ha.ProtectionLevel) int {
 	return 1 + slices.Index([]ha.ProtectionLevel{ha.LevelRestart, ha.LevelResume, ha.LevelFT}, level)
-}
-
-// awaitedUpgrade names the machine that must be upgraded before the guest is protected while it is stopped, or is "".
-func (g Guest) awaitedUpgrade() string {
-	if g.OlderHost == "" && g.Vote.IsOlder {
-		return g.Vote.Name
-	}
-	return g.OlderHost
 }
 
 func (g Guest) hasLevel() bool { return rank(g.Level) > 0 }

@@ -97,19 +97,12 @@ func describeOutage(atRisk []Guest) string {
 // describeProtection describes a protected site, and what its protection does not include.
 func describeProtection(guests []Guest) string {
 	var running, stopped int
-	var unflushed, older string
 	var pools []string
 	for _, g := range guests {
-		switch {
-		case g.Run:
+		if g.Run {
 			running++
-		case g.awaitedUpgrade() != "":
-			older = cmp.Or(older, g.awaitedUpgrade())
-		default:
+		} else {
 			stopped++
-		}
-		if g.IgnoresFlushes {
-			unflushed = cmp.Or(unflushed, g.Partner)
 		}
 		pools = append(pools, g.SharedPools...)
 	}
@@ -123,12 +116,6 @@ func describeProtection(guests []Guest) string {
 		parts = append(parts, fmt.Sprintf("%d stopped guests can be started on their partners", stopped))
 	}
 	text := cmp.Or(strings.Join(parts, ", and "), "no protected guest runs")
-	if unflushed != "" {
-		text += "; until " + unflushed + " is upgraded, its replicas can lose the last second of writes if it loses power together with their owner"
-	}
-	if older != "" {
-		text += "; stopped guests have no protection until " + older + " is upgraded"
-	}
 	if slices.Sort(pools); len(pools) > 0 {
 		text += "; the shared storage " + strings.Join(slices.Compact(pools), ", ") + " must be redundant itself"
 	}

@@ -200,9 +200,6 @@ func printVM(w *tabwriter.Writer, v api.VM) {
 		if r.State == "resync" && r.Resync != nil && r.Resync.Reason != "" {
 			fmt.Fprintf(w, "full resync\t%s\n", r.Resync.Reason)
 		}
-		if r.IgnoresFlushes {
-			fmt.Fprintf(w, "flushes\tdo not reach the drive of %s until it is upgraded\n", r.Node)
-		}
 		if log := r.ActivityLog; log != nil && log.Reason != "" {
 			fmt.Fprintf(w, "activity log\tnone: %s\n", log.Reason)
 		} else if log != nil {

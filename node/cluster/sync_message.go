@@ -9,6 +9,7 @@ import (
 
 	"vmctl/ha/scheduler"
 	"vmctl/node/pool"
+	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/node/transport/keyring"
@@ -136,11 +137,13 @@ type NodeInfo struct {
 	QEMUVersion string       `msgpack:"qemu_version,omitempty"`
 	Console     *ConsoleInfo `msgpack:"console,omitempty"`
 
-	// ReplicatesToSites is set if the node knows disaster recovery. RunningReplicated lists the replicated guests that it runs,
+	// RunningReplicated lists the replicated guests that the node runs,
 	// and WaitingReplicated those whose start the other site has not confirmed.
 	ReplicatesToSites bool     `msgpack:"replicates_to_sites,omitempty"`
 	RunningReplicated []string `msgpack:"running_replicated,omitempty"`
 	WaitingReplicated []string `msgpack:"waiting_replicated,omitempty"`
+	// SiteProtocols holds the protocol of each second site that has answered the node.
+	SiteProtocols map[string]protocol.Number `msgpack:"site_protocols,omitempty"`
 	// MergesSettings is set if the node keeps the history of settings, and records its changes of the tiebreaker and the timing as settings.
 	MergesSettings bool `msgpack:"merges_settings,omitempty"`
 	// ConfigGeneration is the Gen of the pair's ha.ClusterConfig on the node, or 0 if it is unknown.

@@ -27,8 +27,6 @@ type StartGate interface {
 	NoteRestored(uuid, original string, wasReplicated bool) error
 	// IsReplicated reports whether another site may run the guest. Without a record of that, isKnown is false.
 	IsReplicated(uuid string) (isReplicated, isKnown bool)
-	// CheckPartner fails if a node must not get the guest's replica, because it would start the guest without asking its second site.
-	CheckPartner(uuid, node string) error
 }
 
 // StartGate returns the node's gate.
@@ -37,11 +35,6 @@ func (a *Manager) StartGate() StartGate {
 		return OpenGate{}
 	}
 	return a.host.StartGate()
-}
-
-// CheckPartner calls StartGate.CheckPartner on behalf of the replication.
-func (a *Manager) CheckPartner(uuid, node string) error {
-	return a.StartGate().CheckPartner(uuid, node)
 }
 
 // OpenGate is the StartGate of a node that knows no other site.
@@ -59,8 +52,6 @@ func (OpenGate) Recall(context.Context, string, string) (warnings []string, _ er
 func (OpenGate) NoteRestored(string, string, bool) error { return nil }
 
 func (OpenGate) IsReplicated(string) (isReplicated, isKnown bool) { return false, false }
-
-func (OpenGate) CheckPartner(string, string) error { return nil }
 
 // SiteGate applies the node's StartGate to one guest.
 type SiteGate struct {

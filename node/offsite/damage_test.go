@@ -115,7 +115,7 @@ func TestDamageSweepOfAReceiver(t *testing.T) {
 	t.Run("without spares the next point is whole", func(t *testing.T) {
 		damagetest.Sweep(t, sample.inboxDir, func(t *testing.T, fault damagetest.Fault) {
 			s := newSites(t, size, 1<<40)
-			s.restartReceiver(s.connectTo(Handler{}).ReadSpare) // which refuses, as release 0.4.0 does
+			s.restartReceiver(s.connectTo(Handler{}).ReadSpare) // which refuses
 			history := s.sendHistory()
 			fault.Apply(t, s.inboxDir)
 			s.countIntact(t.Context(), history)

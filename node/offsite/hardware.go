@@ -1,21 +1,17 @@
 package offsite
 
 import (
-	"fmt"
-	"slices"
-
+	"vmctl/node/protocol"
 	"vmctl/vm/specs"
 )
 
-// CheckBuildsHardware fails if the other site would run the guest without its VM generation ID, or not as durable. Such a site
-// still gets points, because it stores their records whole, and uses the settings once it is upgraded.
+// Protocol returns that of the other site. It is valid after AwaitGreeting. A site that is too old gets and gives no points,
+// but still hears statuses and questions: it would take silence for a disaster.
+func (s *Session) Protocol() protocol.Number { return s.theirProtocol }
+
+// CheckBuildsHardware fails if the other site is too old, or would ignore a setting of the guest. In the latter case it still
+// gets points, because it stores their records whole, and uses the setting once it is upgraded.
 func (s *Session) CheckBuildsHardware(spec specs.Spec) error {
-	lacks := func(field string) bool { return !slices.Contains(s.theirHardware, field) }
-	switch {
-	case spec.HasGenerationID() && lacks(specs.FieldGenerationID):
-		return fmt.Errorf("would run %s without its VM generation ID, which a domain controller needs: upgrade vmctl there", spec.Name)
-	case spec.Protection.HoldsOutputAfterFlush() && lacks(specs.FieldDurable):
-		return fmt.Errorf("would run %s without --durable, so that a failover there could lose commits: upgrade vmctl there", spec.Name)
-	}
-	return nil
+	spec.NoUDPOffloads = false // the guest boots there, and each boot decides that anew
+	return s.theirProtocol.CheckSpec("the second site", spec)
 }

@@ -6,55 +6,68 @@ import (
 	"sync"
 	"testing"
 
+	"vmctl/node/protocol"
 	"vmctl/vm/specs"
 )
 
-func TestSiteWithoutTheHardwareGetsPointsButNoMove(t *testing.T) {
-	s := newSites(t, 1<<16, 1<<30)
-	point := s.take("FIRST")
-	point.Spec.GenerationID = new(true)
-	point.Spec.SATATrim = new(true)
-
-	s.must(s.send(point, uncut))
-	if len(s.points()) != 1 {
-		t.Error("release 0.4.0 has no point")
-	}
-
-	err := new(Session).Send(t.Context(), Outgoing{Point: point, Move: &MoveRequest{}})
-	if err == nil || !strings.Contains(err.Error(), "generation ID") {
-		t.Errorf("to release 0.4.0: %v", err)
-	}
-	s.must(new(Session).CheckBuildsHardware(specs.Spec{OS: specs.OSWindows}))
-
+// greetedWith returns a session whose other end has sent a greeting, and that end.
+func greetedWith(t *testing.T, greet func(*Session) error) (ours, theirs *Session) {
+	t.Helper()
 	near, far := net.Pipe()
-	sender := NewSession(t.Context(), near)
-	defer sender.Close()
-	receiver := NewSession(t.Context(), far)
-	defer receiver.Close()
+	ours = NewSession(t.Context(), near)
+	t.Cleanup(func() { ours.Close() })
+	theirs = NewSession(t.Context(), far)
+	t.Cleanup(func() { theirs.Close() })
 
 	var greeting sync.WaitGroup
-	greeting.Go(func() { _ = receiver.SendStatus(Status{}) })
-	_, err = sender.AwaitGreeting()
+	greeting.Go(func() { _ = greet(theirs) })
+	_, err := ours.AwaitGreeting()
 	greeting.Wait()
-	s.must(err)
-	s.must(sender.CheckBuildsHardware(point.Spec))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return ours, theirs
 }
 
-func TestSiteThatWouldForgetDurable(t *testing.T) {
-	spec := specs.Spec{Protection: specs.Protection{Level: specs.ProtectResume, Durable: true}}
-	if err := new(Session).CheckBuildsHardware(spec); err == nil || !strings.Contains(err.Error(), "--durable") {
-		t.Errorf("release 0.4.0: %v", err)
-	}
-
-	current := &Session{theirHardware: specs.HardwareThatSitesAnnounce}
-	if err := current.CheckBuildsHardware(spec); err != nil {
-		t.Error(err)
+func TestSitesOfBothReleasesRunEveryGuest(t *testing.T) {
+	spec := specs.Spec{GenerationID: new(true), NoUDPOffloads: true, Protection: specs.Protection{Level: specs.ProtectResume, Durable: true}}
+	for want, greet := range map[protocol.Number]func(*Session) error{
+		protocol.Current: func(s *Session) error { return s.SendStatus(Status{}) },
+		protocol.Oldest: func(s *Session) error {
+			return s.write(message{Status: &Status{}, SiteGreetingFlags: protocol.OwnSiteGreetingFlags})
+		},
+	} {
+		ours, _ := greetedWith(t, greet)
+		err := ours.CheckBuildsHardware(spec)
+		if err != nil || ours.Protocol() != want {
+			t.Errorf("protocol %d is taken for %d: %v", want, ours.Protocol(), err)
+		}
 	}
 }
 
-func TestReturningGuestRegainsItsGenerationID(t *testing.T) {
-	spec, _ := Mapping{}.Apply(specs.Spec{}, &specs.Spec{GenerationID: new(true)})
-	if !spec.HasGenerationID() {
-		t.Error("the device is lost")
+func TestSiteThatIsTooOldIsHeardButExchangesNoPoints(t *testing.T) {
+	tenure := Tenure{Generation: 2, Holder: Acceptor}
+	ours, theirs := greetedWith(t, func(s *Session) error { return s.write(message{Status: &Status{Tenure: tenure}}) })
+	if ours.Theirs().Tenure != tenure {
+		t.Errorf("its promotion is not heard: %+v", ours.Theirs())
 	}
+
+	const step = "install the package of 0.5.0 there"
+	err := ours.Send(t.Context(), Outgoing{})
+	if err == nil || !strings.Contains(err.Error(), step) {
+		t.Errorf("a point for it: %v", err)
+	}
+
+	ours.Listen(func(Status) {})
+	theirs.Listen(func(Status) {})
+	var serving sync.WaitGroup
+	serving.Go(func() {
+		_ = ours.Serve(t.Context(), Handler{Offer: func(Offer, func(Inbox) (Point, error)) error { return nil }})
+	})
+	_, err = theirs.call(t.Context(), message{Kind: kindOffer, Offer: &Offer{}})
+	if err == nil || !strings.Contains(err.Error(), step) || ours.Err() != nil {
+		t.Errorf("a point from it: %v, and the session: %v", err, ours.Err())
+	}
+	ours.Close()
+	serving.Wait()
 }

@@ -37,7 +37,6 @@ func (m Mapping) Apply(spec specs.Spec, former *specs.Spec) (_ specs.Spec, unmap
 	if spec.Devices = spec.EmptyPorts(); former != nil {
 		before, spec.Devices = *former, former.Devices
 	}
-	spec.GenerationID = cmp.Or(spec.GenerationID, before.GenerationID) // a site with release 0.4.0 drops it
 	spec.Attachments, spec.Recovery.HostLabels, spec.Protection.ReplicaOn = nil, nil, ""
 	spec.Disks, spec.NICs = slices.Clone(spec.Disks), slices.Clone(spec.NICs)
 	for i, d := range spec.Disks {

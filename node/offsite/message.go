@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"vmctl/node/model"
+	"vmctl/node/protocol"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 	"vmctl/vm/specs"
@@ -39,8 +40,8 @@ type Status struct {
 	// The holder says which size its takeover has chosen, and repeats the warnings of that, one on each line.
 	Size            Size   `msgpack:"size,omitempty"`
 	ArrivalWarnings string `msgpack:"arrival_warnings,omitempty"`
-	// CanResize says that this site applies the Size of a MoveRequest. Release 0.4.0 ignores it.
-	CanResize bool `msgpack:"can_resize,omitempty"`
+
+	protocol.SiteStatusFlags
 
 	// Only the dialing site sets these. An RPO of 0 means that it has ended the replication.
 	RPO                 time.Duration `msgpack:"rpo,omitempty"`
@@ -152,6 +153,7 @@ type message struct {
 	Following []repository.BlockRef `msgpack:"following,omitempty"` // more spares that are welcome
 	Blocks    [][]byte              `msgpack:"blocks,omitempty"`    // the first of those, each empty if it was not found
 
-	// Hardware is the sender's specs.HardwareThatSitesAnnounce. Only its first status has it.
-	Hardware []string `msgpack:"hardware,omitempty"`
+	// Only the first status has these.
+	Protocol protocol.Number `msgpack:"protocol,omitempty"`
+	protocol.SiteGreetingFlags
 }

@@ -3,10 +3,10 @@ package offsite
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
+	"vmctl/node/protocol"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 )
@@ -27,8 +27,8 @@ var errRefused = errors.New("the other site has ended the transfer")
 // Send returns nil once the other site has stored a point. It continues where an earlier attempt was cut off.
 func (s *Session) Send(ctx context.Context, out Outgoing) error {
 	lack := s.CheckBuildsHardware(out.Point.Spec)
-	if lack != nil && out.Move != nil {
-		return fmt.Errorf("the other site %w", lack)
+	if lack != nil && (out.Move != nil || s.theirProtocol.IsBefore(protocol.Oldest)) {
+		return lack
 	}
 
 	ctx = repository.WithoutSpares(ctx) // a request for one would wait for this transfer

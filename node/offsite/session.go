@@ -16,8 +16,8 @@ import (
 
 	"vmctl/ha/wire"
 	"vmctl/node/model"
+	"vmctl/node/protocol"
 	"vmctl/snapshot/repository"
-	"vmctl/vm/specs"
 )
 
 const (
@@ -56,7 +56,7 @@ type Session struct {
 	onStatus func(Status)
 
 	hasGreeted    atomic.Bool
-	theirHardware []string // from the greeting
+	theirProtocol protocol.Number // from the greeting
 	requests      chan message
 	replies       chan message // a receiver's failure can follow a reply at once
 
@@ -158,7 +158,8 @@ func (s *Session) SendStatus(mine Status) error {
 	m := message{Kind: kindStatus, Status: &mine}
 	hasGreeted := s.hasGreeted.Swap(true)
 	if !hasGreeted {
-		m.Hardware = specs.HardwareThatSitesAnnounce
+		m.Protocol = protocol.Current
+		m.SiteGreetingFlags = protocol.OwnSiteGreetingFlags
 	}
 	return s.write(m)
 }
@@ -181,7 +182,7 @@ func (s *Session) AwaitGreeting() (Status, error) {
 		return Status{}, s.fail(errors.New("the other site has sent no status"))
 	default:
 		s.theirs.Store(m.Status)
-		s.theirHardware = m.Hardware
+		s.theirProtocol = protocol.OfSite(m.Protocol, m.SiteGreetingFlags)
 		return *m.Status, nil
 	}
 }
@@ -331,10 +332,13 @@ type Handler struct {
 
 // Serve answers requests until the session ends. What has arrived by then is still stored, unless ctx is done.
 func (s *Session) Serve(ctx context.Context, h Handler) error {
+	tooOld := s.theirProtocol.Check("the sending site")
 	for {
 		m, err := s.nextRequest()
 		switch {
 		case err != nil:
+		case m.Kind == kindOffer && tooOld != nil:
+			err = s.reply(message{}, tooOld)
 		case m.Kind == kindOffer && m.Offer != nil && h.Offer != nil:
 			t := transfer{session: s, offer: *m.Offer}
 			err = t.conclude(h.Offer(t.offer, func(inbox Inbox) (Point, error) { return t.receive(ctx, inbox) }))

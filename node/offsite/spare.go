@@ -43,7 +43,7 @@ func (c *spareCache) find(ref repository.BlockRef) ([]byte, error) {
 	return nil, repository.ErrNotFound
 }
 
-// ReadSpare asks the other site for its copy of a block of the session's guest. Release 0.4.0 refuses, and keeps the session.
+// ReadSpare asks the other site for its copy of a block of the session's guest.
 func (s *Session) ReadSpare(ctx context.Context, ref repository.BlockRef) ([]byte, error) {
 	cache := &s.spares
 	cache.mu.Lock()

@@ -63,9 +63,6 @@ func (s *partnerClient) syncRecords(ctx context.Context) error {
 	if err := s.host.Peers.SyncWith(ctx, s.ReplicaNode()); err != nil {
 		return err
 	}
-	if err := s.host.Guests.CheckPartner(s.guest.ID, s.ReplicaNode()); err != nil {
-		return err
-	}
 	return s.host.Peers.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec())
 }
 

@@ -23,7 +23,6 @@ func (*fakeGuests) SpareBytesForRAMCopy(*state.Guest) int64    { return 1 << 40 
 func (*fakeGuests) SpareBytesForReplicaRAM(*state.Guest) int64 { return 1 << 40 }
 func (*fakeGuests) UnreservedBytes(*state.Guest) int64         { return 1 << 40 }
 func (*fakeGuests) SpendSpareBytes(int64)                      {}
-func (*fakeGuests) CheckPartner(_, _ string) error             { return nil }
 func (g *fakeGuests) IsAgentStopping() bool                    { return g.isAgentStopping }
 
 // newTestService returns the service of the node of g. All file systems of its host are mounted.

@@ -135,9 +135,6 @@ func (s *replicaSeeder) attachStoppedSuccessor(ctx context.Context, err error) {
 
 // copySeed completes options, and copies the disks. Its operation uses the guest's placement, so there is no second copy.
 func (s *replicaSeeder) copySeed(ctx context.Context, node string, options mirror.SeedOptions, progress func(mirror.State)) error {
-	if err := s.host.Guests.CheckPartner(s.guest.ID, node); err != nil {
-		return err
-	}
 
 	began := s.guest.State()
 	ctx, fail := context.WithCancelCause(ctx)

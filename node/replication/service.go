@@ -55,8 +55,6 @@ type Guests interface {
 	SpendSpareBytes(bytes int64)
 	// IsAgentStopping reports whether the agent is stopping. Alarms then stay raised for the next agent.
 	IsAgentStopping() bool
-	// CheckPartner fails if a node must not get the guest's replica, because it would start the guest without asking its second site.
-	CheckPartner(uuid, node string) error
 }
 
 // Leases reports what the lease core knows about a guest. *lease.Driver implements it.

@@ -9,10 +9,6 @@ const (
 	fieldSATATrim     = "sata_trim"
 )
 
-// HardwareThatSitesAnnounce lists the settings of a recovery point that a guest must not lose unnoticed, and that not every
-// release with second sites knows.
-var HardwareThatSitesAnnounce = []string{FieldGenerationID, FieldDurable}
-
 // HasGenerationID reports whether the guest has a device that tells it of a rollback.
 func (s Spec) HasGenerationID() bool { return isTrue(s.GenerationID) }
 

@@ -243,6 +243,7 @@ func (w *worker) hear(site string, session *offsite.Session) (standing, error) {
 	if w.state().theirs != theirs {
 		w.update(func(now *workerState) { now.theirs = theirs })
 	}
+	w.protocols.Store(site, session.Protocol())
 	if theirs.IsRunning && session.LastHeard().After(w.reportedRunning) {
 		w.reportedRunning = session.LastHeard()
 	}
@@ -321,7 +322,7 @@ func (w *worker) status(st standing, now workerState) offsite.Status {
 		Site: st.self(), Tenure: st.claim.Tenure, Stage: st.claim.Stage, Name: st.name(), Newest: now.newest, Incomplete: now.incomplete,
 		Problem: cmp.Or(now.problems[ofStage], now.problems[ofSending]), Request: now.request, Declined: now.declined, Reason: now.reason,
 		IsRemoved: st.claim.IsOwn && st.isRemoved(), IsLeaving: st.isLeaving(),
-		Warning: now.handoverWarning, Activity: now.activity, Verified: now.verifiedMove, Question: now.question, CanResize: true,
+		Warning: now.handoverWarning, Activity: now.activity, Verified: now.verifiedMove, Question: now.question,
 	}
 	switch {
 	case st.guest != nil && !st.claim.IsFenced():

@@ -38,7 +38,7 @@ func (s *Service) Enable(ctx context.Context, guestName string, o api.DREnableOp
 		err = api.Errorf(api.Unsafe, "site %s has not yet confirmed that the guest does not run there", formerSite).
 			WithHint("If that site is gone for good, run `vmctl dr site rm %s`.", formerSite)
 	}
-	if err = cmp.Or(err, s.checkAllUpgraded(attempt), s.Peers.CheckSettingsWritable(ctx)); err != nil {
+	if err = cmp.Or(err, s.Peers.CheckSettingsWritable(ctx)); err != nil {
 		return api.DRGuest{}, service.Prefixed(attempt, err)
 	}
 	w := s.workerOf(g.ID)
@@ -119,6 +119,11 @@ func (w *worker) claimAtHome(ctx context.Context, st standing) error {
 	if theirs.Holder == offsite.Acceptor && theirs.Generation > st.claim.Tenure.Generation {
 		return api.Errorf(api.Unsafe, "site %s has promoted it", st.claim.Site).
 			WithHint("Stop it here. `vmctl dr move %s --from %s` keeps these disks as a snapshot, and brings that site's back.", st.guest.Name(), st.claim.Site)
+	}
+
+	err = session.Protocol().Check("site " + st.claim.Site)
+	if err != nil {
+		return api.Errorf(api.Conflict, "%v", err)
 	}
 	return w.claimOwnDisks(st, theirs.Generation)
 }

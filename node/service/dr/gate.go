@@ -12,6 +12,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/events"
+	"vmctl/node/protocol"
 	"vmctl/vm/boottime"
 )
 
@@ -79,10 +80,17 @@ func (s *Service) gatedHere() (running, waiting []string) {
 	return running, waiting
 }
 
-// Advertise tells the other nodes which guests they have seen running.
+// Advertise tells the other nodes which guests they have seen running, and what the second sites speak.
 func (s *Service) Advertise(info *cluster.NodeInfo) {
-	info.ReplicatesToSites = true
 	info.RunningReplicated, info.WaitingReplicated = s.gatedHere()
+
+	info.SiteProtocols = map[string]protocol.Number{}
+	for name, speaks := range s.protocols.Range {
+		st, _ := s.withSite(standing{}, name.(string))
+		if st.site != nil || st.source != nil {
+			info.SiteProtocols[name.(string)] = speaks.(protocol.Number)
+		}
+	}
 }
 
 func (s *Service) observeRunning(all []standing) {

@@ -116,9 +116,6 @@ func (s *Service) discover(ctx context.Context, guestName, site string, work *ap
 	if st.id == "" {
 		return st, cmp.Or(err, error(api.Errorf(api.NotFound, "site %s has no guest named %.70q from this site", site, guestName)))
 	}
-	if err := s.checkAllUpgraded("move " + guestName); err != nil {
-		return st, err
-	}
 	if st, err = s.workerOf(st.id).ask(ctx, st); err != nil {
 		return st, err
 	}
@@ -314,9 +311,6 @@ func (w *worker) sendPatiently(ctx context.Context, request offsite.MoveRequest,
 			return point, api.Errorf(api.Conflict, "this node has lost the guest")
 		case now.session == nil || now.session.Err() != nil:
 			obstacle = api.Errorf(api.Unreachable, "%s", cmp.Or(now.problems[ofLine], "site "+st.claim.Site+" is not connected"))
-		case request.Size != offsite.Size{} && !now.session.Theirs().CanResize:
-			return point, api.Errorf(api.Conflict, "site %s runs a release that would ignore --cpus and --memory", st.claim.Site).
-				WithHint("Upgrade that site, or first make the guest smaller with `vmctl vm set`.")
 		case now.session.Theirs().Stage != offsite.Released || !now.session.Theirs().Tenure.Is(st.claim.Tenure):
 			obstacle = api.Errorf(api.Conflict, "site %s is still saving the guest's former disks", st.claim.Site)
 		default:

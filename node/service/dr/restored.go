@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 
-	"vmctl/node/api"
 	"vmctl/node/offsite"
-	"vmctl/vm/specs"
 )
 
 // IsReplicated implements guest.StartGate.
@@ -51,20 +49,6 @@ func (s *Service) NoteRestored(id, original string, wasReplicated bool) error {
 		return nil // its claim decides, if it has one
 	}
 	return s.doubts.Set(id, &next)
-}
-
-// CheckPartner implements guest.StartGate.
-func (s *Service) CheckPartner(id, node string) error {
-	knowsDoubts := s.Peers.Info(node).CheckSupportsSpec(specs.Spec{GenerationID: new(true)}) == nil // one release has brought both
-	if knowsDoubts {
-		return nil
-	}
-
-	d, err := s.doubts.Get(id)
-	if err != nil || d == nil || d.IsOverruled {
-		return err
-	}
-	return api.Errorf(api.Unsafe, "the version of vmctl on node %s would start the guest without asking its second site: upgrade vmctl there", node)
 }
 
 // isDormant reports whether a doubt only remembers a guest's original UUID, in case a site that is added later lists that.

@@ -114,19 +114,3 @@ func TestRestoredGuestNeedsTheLineOnlyForAColdStart(t *testing.T) {
 	s.dr.observeRunning(nil)
 	s.Must(s.dr.Confirm(t.Context(), s.id))
 }
-
-func TestPartnerThatWouldNotAskGetsNoReplica(t *testing.T) {
-	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		s := newShop(n)
-		s.Must(s.Guests.StartGate().NoteRestored(s.id, s.id, true))
-		s.Must(s.Guests.CheckPartner(s.id, "b"))
-
-		older := n.PeerInfo()
-		older.SpecFields = nil
-		s.SetPeerInfo(older)
-		s.WantRefusal(s.Guests.CheckPartner(s.id, "b"), api.Unsafe, "upgrade vmctl there")
-
-		s.Must(s.dr.ConfirmNotPromoted(t.Context(), "till"))
-		s.Must(s.Guests.CheckPartner(s.id, "b"))
-	})
-}

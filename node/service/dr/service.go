@@ -68,6 +68,7 @@ type Service struct {
 	clearances clearances
 	sidecars   savedSidecars
 	inboxes    inboxes
+	protocols  sync.Map // protocol.Number by the name of a site that has answered
 	workers    sync.Map // *worker by UUID
 }
 
@@ -95,7 +96,6 @@ func (s *Service) Run(ctx context.Context) {
 	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, 2*tick, func() { s.takeOverStopped(ctx) }) })()
 	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, 2*tick, s.keepSidecars) })()
 	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, askInterval, func() { s.settleDoubts(ctx) }) })()
-	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, 2*tick, func() { s.outdateOlderPartners(ctx) }) })()
 	var due []string
 	task.ForEachOn(ctx, func() <-chan struct{} { return s.changed }, func() []string {
 		all, err := s.standings()
@@ -180,15 +180,4 @@ func (s *Service) NodeFor(guestName, site string, needsPoints bool) string {
 		return st.source.Node
 	}
 	return s.responsibleNode(st)
-}
-
-// checkAllUpgraded refuses what a node of an older release would ignore: it would start a guest without asking.
-func (s *Service) checkAllUpgraded(attempt string) error {
-	for _, node := range s.Peers.Names() {
-		if !s.Peers.Info(node).ReplicatesToSites && !s.Peers.IsRevoked(node) {
-			return api.Errorf(api.Conflict, "%s: node %s runs a vmctl without disaster recovery, or has not answered yet", attempt, node).
-				WithHint("Upgrade all hosts first. `vmctl cluster status` shows their versions.")
-		}
-	}
-	return nil
 }

@@ -72,7 +72,7 @@ func (s *Service) lookUpName(attempt, name string, isSource bool) (standing, err
 	case st.site == nil && st.source == nil && len(sites)+len(sources) >= maxSites:
 		return st, api.Errorf(api.Conflict, "%s: the limit of %d sites is reached", attempt, maxSites)
 	}
-	return st, s.checkAllUpgraded(attempt)
+	return st, nil
 }
 
 func (s *Service) checkMapping(m offsite.Mapping) error {
@@ -231,7 +231,6 @@ func (s *Service) AddSite(ctx context.Context, name string, o api.DRSiteOptions)
 	if err != nil {
 		return api.DRSite{}, service.Prefixed(attempt, err)
 	}
-	s.outdateOlderPartners(ctx)
 	s.Journal.Record(events.Info, "dr-site-changed", "", fmt.Sprintf("guests can be replicated to site %s at %s", name, next.Hosts[0].URL))
 	return viewSite(name, next), nil
 }

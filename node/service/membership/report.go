@@ -197,6 +197,7 @@ func (r *Reporter) describeGrown(out *api.Cluster, roster *records.Roster) {
 
 // Advertise adds the state of the membership to the node's info.
 func (r *Reporter) Advertise(info *cluster.NodeInfo) {
+	info.ReplicatesToSites = true
 	info.Seats, info.MergesSettings, info.GrowBlocker, info.Labels = true, true, r.GrowBlocker(), r.labels
 	info.ConfigGeneration = r.ConfigGeneration(context.Background())
 	id := r.Peers.Members.Identity()

@@ -181,7 +181,7 @@ func (s *Viewer) cannotTakeOverStopped(core ha.LeaseCoreStatus, id ha.GuestID) b
 	if i < 0 || !hasNodeAlarm(core, ha.AlarmPeerLost) || core.Guests[i].NextStandby != "" {
 		return false
 	}
-	return guest.NeedsPromotionIfStopped(core, core.Guests[i]) || s.isThirdVoteOlder(core)
+	return guest.NeedsPromotionIfStopped(core, core.Guests[i])
 }
 
 func hasNodeAlarm(core ha.LeaseCoreStatus, kind ha.AlarmKind) bool {

@@ -125,7 +125,7 @@ func viewReplica(now state.State, partnerReachable bool) api.Replica {
 	if now.Protector() == nil {
 		return view
 	}
-	view.Resync, view.Verifying, view.IgnoresFlushes = viewResync(status.Disks), now.ActiveReplicaVerification(), status.Disks.PeerIgnoresFlushes
+	view.Resync, view.Verifying = viewResync(status.Disks), now.ActiveReplicaVerification()
 	if log := now.Protector().ActivityLogStatus(); log != nil {
 		view.ActivityLog = &api.ActivityLog{
 			HotBytes: log.HotExtentBytes, Reason: log.InactiveReason,

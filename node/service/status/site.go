@@ -40,15 +40,9 @@ func (s *Viewer) viewRedundancy(ctx context.Context, g *guest.Guest) *api.Redund
 		r.ReplicaCurrent, r.TiebreakerInForce = !core.Guests[0].Outdated, core.Guests[0].TiebreakerInForce
 		if core.Cluster.Mode == ha.ModeWitness {
 			r.ThirdVote, r.ThirdVoteReachable = s.Peers.WithVoterNames(string(core.Cluster.Witness)), lease.IsVoterReachable(core, core.WitnessLastSeen)
-			r.ThirdVoteOlder = s.isThirdVoteOlder(core)
 		}
 	}
 	return r
-}
-
-// isThirdVoteOlder reports whether a pair's third vote has answered, and runs release 0.3.0.
-func (s *Viewer) isThirdVoteOlder(core ha.LeaseCoreStatus) bool {
-	return core.Cluster.Mode == ha.ModeWitness && core.WitnessLastSeen != 0 && !s.Peers.IsVoterCurrent(core.Cluster.Witness)
 }
 
 // site collects the facts for package forecast. A guest without a view counts as one whose owner does not answer.
@@ -81,9 +75,6 @@ func (s *Service) site(cluster *api.Cluster, views []api.VM) forecast.Site {
 		}
 		facts := guestFacts(cluster, v, spec, s.StandbyOf(now))
 		facts.StorageFencing = storage.DescribeStorageFencing(g, v.Owner)
-		if info, received := s.Peers.KnownInfo(facts.Partner); received && facts.Partner != s.Node && !info.KeepsWrites {
-			facts.OlderHost = cmp.Or(facts.OlderHost, facts.Partner)
-		}
 		site.Guests = append(site.Guests, facts)
 	}
 	return site
@@ -119,7 +110,7 @@ func guestFacts(c *api.Cluster, v api.VM, spec specs.Spec, partner string) forec
 		OwnerSilent: v.Owner == "" || v.Owner != v.Node, Frozen: v.State == api.StateFrozen, NeedsLease: v.Lease != nil && v.Lease.Required,
 		Uses: admission.PlacementResources(spec.ResourceRequirements()), Resident: spec.Protection.ResumesOnFailover(),
 		Priority: spec.Recovery.Priority, HostLabels: spec.Recovery.HostLabels, ApartFrom: spec.Recovery.ApartFrom,
-		HasDisks: len(spec.Disks) > 0, IgnoresFlushes: v.Replica != nil && v.Replica.IgnoresFlushes,
+		HasDisks:         len(spec.Disks) > 0,
 		AwaitsDurability: v.Protection.AwaitsDurability(), IsStopping: !v.Run && v.State == string(vm.StateRunning),
 	}
 	if v.RPOSeconds != nil && v.State == string(vm.StateRunning) {
@@ -143,12 +134,9 @@ func guestFacts(c *api.Cluster, v api.VM, spec specs.Spec, partner string) forec
 	r := v.Redundancy
 	if r == nil {
 		r = assumeRedundancy(c, v, partner)
-		if !g.OwnerSilent {
-			g.OlderHost = v.Owner
-		}
 	}
 	_, isNode := memberOf(c, r.ThirdVote)
-	g.Vote = forecast.Vote{Name: r.ThirdVote, IsWitness: c.Witness != nil && !(c.Grown && isNode), Silent: !r.ThirdVoteReachable, IsOlder: r.ThirdVoteOlder}
+	g.Vote = forecast.Vote{Name: r.ThirdVote, IsWitness: c.Witness != nil && !(c.Grown && isNode), Silent: !r.ThirdVoteReachable}
 	for _, m := range c.Members {
 		if g.Vote.IsWitness && transport.IsSameHost(m.Addr, c.Witness.Addr) {
 			g.Vote.Host = m.Name
@@ -168,7 +156,7 @@ func guestFacts(c *api.Cluster, v api.VM, spec specs.Spec, partner string) forec
 	return g
 }
 
-// assumeRedundancy stands in for the facts that an owner with an older release does not report.
+// assumeRedundancy stands in for the facts of an owner that does not answer.
 func assumeRedundancy(c *api.Cluster, v api.VM, partner string) *api.Redundancy {
 	r := &api.Redundancy{Partner: partner, PartnerReachable: true, TiebreakerInForce: true}
 	switch {

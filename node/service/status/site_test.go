@@ -20,9 +20,7 @@ func TestSummaryOfViews(t *testing.T) {
 		"+1 of 1 protected guests will fail over":    func(*api.Cluster, *api.VM) {},
 		"+1 of 1 protected guests will":              func(_ *api.Cluster, v *api.VM) { v.Protection.Level, v.Replica.Trial = "restart", nil },
 		"+1 of 1 protected guests":                   func(_ *api.Cluster, v *api.VM) { v.Redundancy = nil },
-		"+until b is upgraded, its replicas":         func(_ *api.Cluster, v *api.VM) { v.Replica.IgnoresFlushes = true },
 		"+1 stopped guest can be started":            func(_ *api.Cluster, v *api.VM) { stop(v) },
-		"+no protection until a is upgraded":         func(_ *api.Cluster, v *api.VM) { stop(v); v.Redundancy = nil },
 		"web is stopped, and has no current replica": func(_ *api.Cluster, v *api.VM) { outdate(v); stop(v) },
 		"web would not work on b: no bridge":         func(_ *api.Cluster, v *api.VM) { stop(v); v.Redundancy.Lacks = "no bridge" },
 		"web would not work on b: no port":           func(_ *api.Cluster, v *api.VM) { v.Replica.Lacks = "no port" },
@@ -41,7 +39,6 @@ func TestSummaryOfViews(t *testing.T) {
 		"web would freeze without b": func(c *api.Cluster, v *api.VM) {
 			c.Witness.Addr, c.Members[1].Addr, v.Lease = "10.0.0.2:7441", "10.0.0.2:7440", &api.Lease{Required: true}
 		},
-		"+no protection until w is upgraded": func(_ *api.Cluster, v *api.VM) { stop(v); v.Redundancy.ThirdVoteOlder = true },
 		"its partner cannot load its state: vring.num": func(_ *api.Cluster, v *api.VM) {
 			v.Replica.Trial = &api.QEMUCompatCheck{State: api.TrialRefused, Reason: "vring.num"}
 		},
