@@ -81,6 +81,8 @@ type RefusedError struct {
 	Message string `msgpack:"message"`
 	// IsExpelled tells a node that its grown cluster has removed it.
 	IsExpelled bool `msgpack:"expelled,omitempty"`
+	// Bars tells a host that is shut out which others are: those of each name with a lower installation.
+	Bars map[string]uint64 `msgpack:"bars,omitempty"`
 }
 
 func (r *RefusedError) Error() string { return r.Message }

@@ -52,7 +52,7 @@ func NewListener(
 		stored: records.NewLocalSettings[string](members.db, "listen"),
 	}
 	stored, err := l.stored.All()
-	if listen == "" && members.Identity() != nil {
+	if listen == "" && members.hasCallers() {
 		l.setChosen(stored[chosenListenKey])
 	}
 	return l, err
@@ -134,18 +134,34 @@ func (l *Listener) Enter(listen string, enter func() error) error {
 	if err := transport.CheckAddr(listen, transport.NodePort); err != nil {
 		return model.Errorf(model.Usage, "--listen: %v", err)
 	}
+
+	former := ""
+	if l.members.hasCallers() {
+		former = l.Addrs().First()
+	}
+	err := l.enterOn(listen, enter)
+	if l.members.Identity() != nil {
+		return err
+	}
+
+	l.serveChosen(former, nil)
+	if former != "" {
+		err = errors.Join(err, l.stored.Set(chosenListenKey, &former))
+	}
+	return err
+}
+
+// enterOn runs enter while the node listens on addr. The caller must hold l.mu.
+func (l *Listener) enterOn(addr string, enter func() error) error {
 	l.serveChosen("", nil) // the node may still listen for a cluster that it has left
-	socket, err := l.members.network.Listen(listen)
+	socket, err := l.members.network.Listen(addr)
 	if err != nil {
 		return listenError(err)
 	}
-	l.serveChosen(listen, Sockets{listen: socket})
-	defer func() {
-		if l.members.Identity() == nil {
-			l.serveChosen("", nil)
-		}
-	}()
-	if err := l.stored.Set(chosenListenKey, &listen); err != nil {
+
+	l.serveChosen(addr, Sockets{addr: socket})
+	err = l.stored.Set(chosenListenKey, &addr)
+	if err != nil {
 		return err
 	}
 	return enter()

@@ -59,8 +59,9 @@ type Members struct {
 	mu         sync.Mutex
 	record     MembershipRecord
 	identity   *transport.TLSIdentity // nil if the node is not in a cluster
-	changed    chan struct{}          // closed and replaced when record changes
-	dialFailed map[string]bool        // by node: the last dial got no answer
+	former     []formerCluster
+	changed    chan struct{}   // closed and replaced when record changes
+	dialFailed map[string]bool // by node: the last dial got no answer
 }
 
 // NewMembers returns the cluster membership of this node, given its Presence, which has its name, and the paths that it
@@ -98,8 +99,13 @@ func NotInClusterError(operation string) error {
 
 // Load reads the stored cluster record.
 func (m *Members) Load() error {
+	err := m.loadFormerClusters()
+	if err != nil {
+		return fmt.Errorf("load the former clusters: %w", err)
+	}
+
 	var row store.Row[MembershipRecord]
-	err := m.db.View(func(tx *store.Tx) (err error) {
+	err = m.db.View(func(tx *store.Tx) (err error) {
 		row, err = MembershipTable.Get(tx, store.SingletonKey)
 		return err
 	})
@@ -361,6 +367,7 @@ func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	isCopy := !m.IsTrusted()
+	former := m.formerClustersAfterLeave()
 	err := m.db.Update(func(tx *store.Tx) error {
 		err := lease.MigrateToSingleCore(tx, standaloneConfig, func(r ha.GuestRecord) bool {
 			id := seat.Of(r.Guest)
@@ -375,11 +382,13 @@ func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string
 				err = errors.Join(err, records.LocalStates.DeleteIfExists(tx, id))
 			}
 		}
-		return errors.Join(err, records.ForgetReplicationOfAbsentGuests(tx))
+		_, failure := formerClustersTable.Put(tx, store.SingletonKey, former)
+		return errors.Join(err, failure, records.ForgetReplicationOfAbsentGuests(tx))
 	})
 	if err != nil {
 		return fmt.Errorf("forget the cluster: %w", err)
 	}
+	m.former = former
 	m.isSelfExpelled.Store(false) // this host may join again
 	m.isRefusedByWitness.Store(false)
 	m.setLocked(MembershipRecord{}, nil)

@@ -28,6 +28,8 @@ type MembershipRecord struct {
 	Receipts map[string]WitnessReceipt `msgpack:"receipts,omitempty"` // by the witness's ID
 	// IsRefusedByWitness keeps a boot from undoing Members.SetRefusedByWitness.
 	IsRefusedByWitness bool `msgpack:"refused_by_witness,omitempty"`
+	// ReportedBars are the bars that came with the refusal of this host.
+	ReportedBars map[string]uint64 `msgpack:"reported_bars,omitempty"`
 }
 
 // WitnessReceipt describes the pins that a witness has last confirmed to this node.
@@ -47,6 +49,8 @@ type Member struct {
 	Paths []transport.Path `msgpack:"paths,omitempty"`
 	// Installation shuts out the earlier hosts of the name, whose certificates have lower numbers.
 	Installation uint64 `msgpack:"installation,omitempty"`
+	// IsOverridden is set from a promotion in a pair until this host is heard from again.
+	IsOverridden bool `msgpack:"overridden,omitempty"`
 }
 
 // Witness is a witness with which the cluster has enrolled.

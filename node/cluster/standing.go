@@ -145,6 +145,9 @@ func (m *Members) heedAnswer(id *transport.TLSIdentity, to transport.DialTarget,
 	code := refusalCode(err)
 	isWitness := len(to.Fingerprint) > 0
 	isFirstAfterBoot := m.gate.HasRebooted() && !m.isVouchedFor.Load()
+	if code == transport.CodeReplaced && !isWitness {
+		defer m.acceptBars(id, err) // it waits for the disk, and the guests must stop first
+	}
 
 	switch {
 	case m.Identity() == nil: // this node has left meanwhile
@@ -223,8 +226,11 @@ func (m *Members) authorizer() memberAuthorizer {
 	return memberAuthorizer{transport.NodeAuthorizer{Identity: m.Identity, CheckMember: m.CheckIsMember}, m}
 }
 
-func (a memberAuthorizer) Authorize(hello wire.Hello, chain []*x509.Certificate) error {
-	record, _ := a.members.MembershipAndTLSIdentity()
+func (a memberAuthorizer) authorizeMember(hello wire.Hello, chain []*x509.Certificate) error {
+	record, id := a.members.MembershipAndTLSIdentity()
+	if id == nil {
+		return transport.ErrNoCluster
+	}
 	if hello.Purpose == transport.PurposeJoin && !a.members.IsTrusted() {
 		return errors.New("the cluster does not accept the state directory of that host; join through another member")
 	}

@@ -21,7 +21,7 @@ type NodeAuthorizer struct {
 }
 
 // Certificate returns the node's certificate, or ErrNoCluster.
-func (g NodeAuthorizer) Certificate() (*tls.Certificate, error) {
+func (g NodeAuthorizer) Certificate(string) (*tls.Certificate, error) {
 	id := g.Identity()
 	if id == nil {
 		return nil, ErrNoCluster
@@ -64,7 +64,7 @@ type WitnessAuthorizer struct {
 }
 
 // Certificate returns the witness's certificate, which clusters pin.
-func (g WitnessAuthorizer) Certificate() (*tls.Certificate, error) { return &g.KeyPair, nil }
+func (g WitnessAuthorizer) Certificate(string) (*tls.Certificate, error) { return &g.KeyPair, nil }
 
 // Authorize returns an error unless the client is a node of an enrolled cluster or asks to enrol one.
 func (g WitnessAuthorizer) Authorize(hello wire.Hello, chain []*x509.Certificate) error {

@@ -49,17 +49,21 @@ func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest s
 		}
 		return nil
 	}
+	serverName := id.Cluster // the host may have entered another cluster since
 	if len(to.Fingerprint) > 0 {
 		check = verifyPinned(to.Fingerprint)
+		serverName = ""
 	}
 	var cert *x509.Certificate
 	began := time.Now()
-	raw, err := dialTLS(ctx, cmp.Or[Network](to.Network, TCP{}), to.Addr, &id.keyPair, func(chain []*x509.Certificate) (err error) {
+	config := clientConfig(&id.keyPair, func(chain []*x509.Certificate) (err error) {
 		if err = check(chain); err == nil {
 			cert = chain[0]
 		}
 		return err
-	}, dialTimeout)
+	})
+	config.ServerName = serverName
+	raw, err := dialTLS(ctx, cmp.Or[Network](to.Network, TCP{}), to.Addr, config, dialTimeout)
 	if err != nil {
 		return nil, err
 	}
@@ -101,12 +105,9 @@ func exchangeHellos(raw net.Conn, hello wire.Hello, opts wire.Options, timeout t
 	return conn, welcome, nil
 }
 
-// dialTLS establishes a mutual-TLS connection and verifies the server's certificate chain with
-// check. TLS 1.3 proves that the server holds the private key.
-func dialTLS(
-	ctx context.Context, network Network, addr string, cert *tls.Certificate, check func([]*x509.Certificate) error, timeout time.Duration,
-) (net.Conn, error) {
-	config := clientConfig(cert, check)
+// dialTLS establishes a mutual-TLS connection with a clientConfig, which verifies the server's certificate
+// chain. TLS 1.3 proves that the server holds the private key.
+func dialTLS(ctx context.Context, network Network, addr string, config *tls.Config, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	raw, err := network.Dial(ctx, addr)

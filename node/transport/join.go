@@ -131,7 +131,7 @@ func (id *TLSIdentity) EnrolWithWitness(ctx context.Context, network Network, ad
 // certificate fingerprint in a token. It serves joining and enrolment, which are not urgent, so it
 // allows the longer handshakeTimeout for the sake of slow links.
 func callPinned(ctx context.Context, network Network, addr string, cert *tls.Certificate, fingerprint []byte, hello wire.Hello, request, reply any) error {
-	raw, err := dialTLS(ctx, network, addr, cert, verifyPinned(fingerprint), handshakeTimeout)
+	raw, err := dialTLS(ctx, network, addr, clientConfig(cert, verifyPinned(fingerprint)), handshakeTimeout)
 	if err != nil {
 		return err
 	}

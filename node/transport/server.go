@@ -38,8 +38,9 @@ type ConnHandler func(ctx context.Context, conn *wire.Conn, hello wire.Hello)
 
 // ConnAuthorizer authenticates and authorizes incoming connections.
 type ConnAuthorizer interface {
-	// Certificate returns the server's certificate, or an error if it has none yet.
-	Certificate() (*tls.Certificate, error)
+	// Certificate returns the server's certificate, or an error if it has none yet. cluster is the ID that the client has
+	// given as the server's name, or "".
+	Certificate(cluster string) (*tls.Certificate, error)
 	// Authorize returns an error to reject a connection. chain is the client's certificate chain, or
 	// empty if it sent none. TLS has only proved that the client holds the key, so this method must
 	// verify the chain.
@@ -139,18 +140,16 @@ func (s *Server) handshake(
 	ctx context.Context, raw net.Conn, entry *throttle.TrackedConn, onAdmitted func(context.Context, wire.Hello),
 ) (*wire.Conn, wire.Hello, error) {
 	began := time.Now()
-	cert, err := s.Authorizer.Certificate()
-	if err != nil {
-		return nil, wire.Hello{}, err
-	}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	if !s.LowMemory {
 		raw = wire.NewCoalescingConn(raw)
 	}
 	tlsConn, chain, err := cmp.Or[Network](s.Network, TCP{}).SecureServer(ctx, raw, &tls.Config{
-		MinVersion:             tls.VersionTLS13,
-		Certificates:           []tls.Certificate{*cert},
+		MinVersion: tls.VersionTLS13,
+		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+			return s.Authorizer.Certificate(hello.ServerName)
+		},
 		ClientAuth:             tls.RequestClientCert, // the certificate is verified after the handshake, regardless of the current time
 		SessionTicketsDisabled: true,
 		GetConfigForClient:     func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, entry.WaitUntilHandshakeAllowed() },

@@ -195,7 +195,7 @@ func TestEmptyNodeNameIsRefused(t *testing.T) {
 
 func TestNoCertificateNoService(t *testing.T) {
 	a := startNode(t, newTestIdentity(t, "a"), "b")
-	raw, err := dialTLS(t.Context(), TCP{}, a.addr, nil, verifyPinned(CertFingerprint(a.id.Cert)), dialTimeout)
+	raw, err := dialTLS(t.Context(), TCP{}, a.addr, clientConfig(nil, verifyPinned(CertFingerprint(a.id.Cert))), dialTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -465,5 +465,39 @@ func TestLargeJoinRequestIsNotRead(t *testing.T) {
 	_, _, err := JoinCluster(t.Context(), TCP{}, a.addr, joinToken(a.id), JoinRequest{Node: "b", Addr: strings.Repeat("x", 1<<20)})
 	if err == nil || errors.Is(err, wire.ErrRefused) {
 		t.Errorf("got %.100v, want a closed connection", err)
+	}
+}
+
+// clusterCertificates is a server that was a node of several clusters, and admits nobody.
+type clusterCertificates map[string]FormerIdentity
+
+func (c clusterCertificates) Certificate(cluster string) (*tls.Certificate, error) {
+	return c[cluster].Certificate()
+}
+
+func (clusterCertificates) Authorize(wire.Hello, []*x509.Certificate) error {
+	return &wire.RefusedError{Code: CodeReplaced, Bars: map[string]uint64{"c": 2}}
+}
+
+func TestServerShowsTheCertificateOfTheCallersCluster(t *testing.T) {
+	former := clusterCertificates{}
+	handlers := map[string]ConnHandler{purposeEcho: func(context.Context, *wire.Conn, wire.Hello) {}}
+	var callers []*TLSIdentity
+	for _, cluster := range []string{"first", "second"} {
+		id, err := NewClusterIdentity(cluster, cluster, "a")
+		if err != nil {
+			t.Fatal(err)
+		}
+		former[cluster] = id.Former()
+		callers = append(callers, id)
+	}
+	addr := serve(t, &Server{Self: "a", Authorizer: former, Handlers: handlers})
+
+	for _, id := range callers {
+		_, err := id.Dial(t.Context(), DialTarget{Name: "a", Addr: addr}, purposeEcho, "", wire.Options{})
+		refusal, isRefusal := errors.AsType[*wire.RefusedError](err)
+		if !isRefusal || refusal.Bars["c"] != 2 {
+			t.Errorf("a node of %s gets %v", id.Cluster, err)
+		}
 	}
 }

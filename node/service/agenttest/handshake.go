@@ -16,7 +16,7 @@ import (
 // encryption, which would take half of a test's time.
 
 func (s sockets) SecureClient(ctx context.Context, raw net.Conn, config *tls.Config) (net.Conn, error) {
-	chain, err := s.exchangeCertificates(ctx, raw, config)
+	chain, err := s.exchangeCertificates(ctx, raw, config, callServer)
 	if err != nil {
 		return nil, err
 	}
@@ -29,7 +29,7 @@ func (s sockets) SecureClient(ctx context.Context, raw net.Conn, config *tls.Con
 }
 
 func (s sockets) SecureServer(ctx context.Context, raw net.Conn, config *tls.Config) (net.Conn, []*x509.Certificate, error) {
-	chain, err := s.exchangeCertificates(ctx, raw, config)
+	chain, err := s.exchangeCertificates(ctx, raw, config, answerClient)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -54,15 +54,45 @@ func unbuffered(raw net.Conn) net.Conn {
 	return raw
 }
 
-func (s sockets) exchangeCertificates(ctx context.Context, raw net.Conn, config *tls.Config) ([]*x509.Certificate, error) {
-	stop := context.AfterFunc(ctx, func() { raw.Close() })
-	defer stop()
-
+// callServer sends the server's name and the client's certificates, and returns those of the server.
+func callServer(raw net.Conn, config *tls.Config) ([]byte, error) {
 	var own []byte
 	if len(config.Certificates) > 0 {
 		own = slices.Concat(config.Certificates[0].Certificate...)
 	}
-	other, err := exchange(unbuffered(raw), own)
+	_, err := raw.Write(appendField(appendField(nil, []byte(config.ServerName)), own))
+	if err != nil {
+		return nil, err
+	}
+	return readField(raw)
+}
+
+// answerClient is the other half of callServer.
+func answerClient(raw net.Conn, config *tls.Config) ([]byte, error) {
+	name, err := readField(raw)
+	if err != nil {
+		return nil, err
+	}
+	other, err := readField(raw)
+	if err != nil {
+		return nil, err
+	}
+
+	own, err := config.GetCertificate(&tls.ClientHelloInfo{ServerName: string(name)})
+	if err != nil {
+		return nil, err
+	}
+	_, err = raw.Write(appendField(nil, slices.Concat(own.Certificate...)))
+	return other, err
+}
+
+func (s sockets) exchangeCertificates(
+	ctx context.Context, raw net.Conn, config *tls.Config, exchange func(net.Conn, *tls.Config) ([]byte, error),
+) ([]*x509.Certificate, error) {
+	stop := context.AfterFunc(ctx, func() { raw.Close() })
+	defer stop()
+
+	other, err := exchange(unbuffered(raw), config)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
@@ -81,18 +111,19 @@ func (s sockets) exchangeCertificates(ctx context.Context, raw net.Conn, config 
 	return chain, err
 }
 
-func exchange(raw net.Conn, own []byte) (other []byte, _ error) {
-	_, err := raw.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(own))), own...))
+func appendField(message, field []byte) []byte {
+	message = binary.BigEndian.AppendUint16(message, uint16(len(field)))
+	return append(message, field...)
+}
+
+func readField(raw net.Conn) ([]byte, error) {
+	var length uint16
+	err := binary.Read(raw, binary.BigEndian, &length)
 	if err != nil {
 		return nil, err
 	}
 
-	var length uint16
-	err = binary.Read(raw, binary.BigEndian, &length)
-	if err != nil {
-		return nil, err
-	}
-	other = make([]byte, length)
-	_, err = io.ReadFull(raw, other)
-	return other, err
+	field := make([]byte, length)
+	_, err = io.ReadFull(raw, field)
+	return field, err
 }

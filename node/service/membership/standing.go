@@ -58,7 +58,7 @@ func (s *Service) WatchStanding(ctx context.Context) {
 	members := s.Peers.Members
 	defer task.Start(ctx, members.Gate().Run)()
 	defer task.Start(ctx, s.callWhileInDoubt)()
-	defer task.Start(ctx, s.askWitnessWhileAlone)()
+	defer task.Start(ctx, s.askWitnessWhileInMinority)()
 
 	ticker := time.NewTicker(watchInterval)
 	defer ticker.Stop()
@@ -74,8 +74,19 @@ func (s *Service) WatchStanding(ctx context.Context) {
 			s.stopGuests()
 			s.storeShutOut(ctx)
 		}
+		s.forgetOverrides()
 		text := s.describeRefusals(members.Gate().Standing())
 		s.Alarms.RaiseOrClear(alarmRefused, "", text != "", text)
+	}
+}
+
+// forgetOverrides relies on the heartbeats, which tell a host that has returned of each promotion.
+func (s *Service) forgetOverrides() {
+	for _, node := range s.Peers.Reachable() {
+		err := s.Peers.Members.SetOverridden(node, false)
+		if err != nil {
+			s.Log.Warn("cannot store that a node has returned; will retry", "node", node, "error", err)
+		}
 	}
 }
 

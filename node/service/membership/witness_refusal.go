@@ -10,18 +10,22 @@ import (
 	"vmctl/vm/wait"
 )
 
-// This file keeps guests off a removed host that reaches only the witness. Unlike a node's refusal, the witness's is not final,
+// This file keeps guests off a removed host that reaches the witness, but no member. Unlike a node's refusal, the witness's is not final,
 // because a thief can revoke the remaining host there.
 
 // witnessCallInterval is well below the time for which a guest without a lease waits after a boot.
 const witnessCallInterval = 2 * time.Second
 
-// askWitnessWhileAlone has the witness say whether this host is still in the cluster while no node can, until ctx is done.
-func (s *Service) askWitnessWhileAlone(ctx context.Context) {
-	isAlone := func() bool { return len(s.Peers.Reachable()) == 0 }
+// askWitnessWhileInMinority has the witness say whether this host is still in the cluster, until ctx is done. The nodes that it
+// reaches may have been removed with it. Only a majority of them outweighs the witness, so that a thief cannot stop a working site.
+func (s *Service) askWitnessWhileInMinority(ctx context.Context) {
+	lacksMajority := func() bool {
+		present := len(s.Peers.Reachable()) + 1
+		return 2*present <= len(s.Peers.AllNodes())
+	}
 	for wait.Sleep(ctx, witnessCallInterval) {
-		if s.Peers.Members.IsRefusedByWitness() || isAlone() {
-			s.askWitness(ctx, isAlone)
+		if s.Peers.Members.IsRefusedByWitness() || lacksMajority() {
+			s.askWitness(ctx, lacksMajority)
 		}
 	}
 }

@@ -79,7 +79,13 @@ func (*pair) NeedsPartnerForRemoval(*guest.Guest) bool { return true }
 
 func (*pair) CheckPromotable(*guest.Guest) error { return nil }
 
-func (p *pair) Promote(ctx context.Context, _ *guest.Guest, request ha.Promote, _ []string) error {
+func (p *pair) Promote(ctx context.Context, g *guest.Guest, request ha.Promote, _ []string) error {
+	if request.ConfirmPeerOff && !g.IsOwner() && !p.Peers.IsReachable(g.OwnerName()) {
+		err := p.Peers.Members.SetOverridden(g.OwnerName(), true)
+		if err != nil {
+			return err
+		}
+	}
 	return p.core.SubmitAndWait(ctx, func(id uint64) ha.Event { request.ID = id; return request })
 }
 
