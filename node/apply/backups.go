@@ -86,7 +86,7 @@ func (p *planner) targetOptions(d *Target, current api.BackupTarget) (api.Backup
 		return options, err
 	}
 	// A key that vmctl generated would be printed once, into the log of an unattended run.
-	key, err := parse.ReadTextFile(d.KeyFile)
+	key, err := parse.ReadKeyFile(d.KeyFile)
 	if options.Key = strings.TrimRight(string(key), "\r\n"); d.KeyFile == "" || err == nil && options.Key == "" {
 		err = errors.New("a new target needs a file with its encryption key")
 	}

@@ -92,7 +92,12 @@ func parseArguments(known map[string]bool, query url.Values, body []byte) *argum
 }
 
 func (a *arguments) addBody(body []byte) {
-	body = parse.NormalizeText(body)
+	body, err := parse.NormalizeText(body)
+	if err != nil {
+		a.incomplete, a.unreadable = true, true
+		return
+	}
+
 	var compact bytes.Buffer
 	if json.Compact(&compact, body) == nil {
 		body = compact.Bytes()

@@ -48,7 +48,7 @@ func targetRekey(c *cli.Context) error {
 	if file == "-" {
 		return usageErrorf(c, "--key-file takes a file; use /dev/stdin to read the key from standard input")
 	}
-	key, err := parse.ReadTextFile(file)
+	key, err := parse.ReadKeyFile(file)
 	isGenerated := errors.Is(err, fs.ErrNotExist)
 	if isGenerated {
 		key = []byte(repository.NewKey())

@@ -86,7 +86,7 @@ func targetAdd(c *cli.Context) error {
 	}
 	file := c.String("key-file")
 	if file != "" {
-		key, err := parse.ReadTextFile(file)
+		key, err := parse.ReadKeyFile(file)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return usageErrorf(c, "--key-file: %v", err)
 		}

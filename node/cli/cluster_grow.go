@@ -3,7 +3,6 @@ package cli
 import (
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -73,15 +72,14 @@ func externalEtcd(c *cli.Context) (*api.ExternalEtcd, error) {
 		if !strings.HasPrefix(c.String("etcd"), "https://") {
 			return nil, usageErrorf(c, "--%s needs --etcd with an https URL", flag)
 		}
-		file, err := os.Open(c.String(flag))
+		data, err := parse.ReadTextFile(c.String(flag))
 		if err != nil {
 			return nil, usageErrorf(c, "--%s: %v", flag, err)
 		}
-		data, err := io.ReadAll(io.LimitReader(file, maxPEMSize+1))
-		if file.Close(); err != nil || len(data) > maxPEMSize {
+		if len(data) > maxPEMSize {
 			return nil, usageErrorf(c, "--%s: cannot read %s as a PEM file of at most 64 KiB", flag, c.String(flag))
 		}
-		*content = strings.TrimPrefix(string(data), "\ufeff")
+		*content = string(data)
 	}
 	if !c.IsSet("etcd") {
 		return nil, nil

@@ -143,7 +143,7 @@ func readAccountPassword(c *cli.Context) (string, error) {
 		return promptPassword(terminal, c.App.ErrWriter)
 	}
 	data, err := parse.ReadText(c.App.Reader, "the password")
-	return strings.TrimRight(string(parse.NormalizeText(data)), "\r\n"), err
+	return strings.TrimRight(string(data), "\r\n"), err
 }
 
 func accountList(c *cli.Context, gate api.AccessClient) error {

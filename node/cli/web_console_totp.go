@@ -87,7 +87,12 @@ func readAnswer(input *bufio.Scanner, what string) (string, error) {
 	if !input.Scan() {
 		return "", api.Errorf(api.Usage, "read %s: standard input has no line for it, so nothing was changed", what)
 	}
-	return string(parse.NormalizeText(input.Bytes())), nil
+
+	answer, err := parse.NormalizeText(input.Bytes())
+	if err != nil {
+		return "", api.Errorf(api.Usage, "read %s from standard input: %v", what, err)
+	}
+	return string(answer), nil
 }
 
 // drawQRCode prints two rows of modules in each line, black on white whatever the terminal's theme.

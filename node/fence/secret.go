@@ -40,7 +40,11 @@ func readSecret(path string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read a secret: %w", err)
 	}
-	secret := strings.TrimSuffix(string(parse.NormalizeText(data)), "\n")
+	text, err := parse.NormalizeText(data)
+	if err != nil {
+		return "", fmt.Errorf("read a secret: %s: %w", path, err)
+	}
+	secret := strings.TrimSuffix(string(text), "\n")
 	if err := checkOptionValue(secret); err != nil {
 		return "", fmt.Errorf("read a secret: %s: %w", path, err)
 	}

@@ -13,6 +13,8 @@ import (
 	"path"
 	"regexp"
 	"strings"
+
+	"vmctl/vm/parse"
 )
 
 var manifestLine = regexp.MustCompile(`^(SHA1|SHA256|SHA512)\s*\((.*)\)\s*=\s*([0-9a-fA-F]+)\s*$`)
@@ -40,6 +42,12 @@ func (s *ImportSource) readManifest() (map[string]manifestEntry, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	text, err = parse.NormalizeText(text)
+	if err != nil {
+		return nil, fmt.Errorf("%w: read the manifest %.100q: %w", ErrInvalidImportSource, path.Base(name), err)
+	}
+
 	all := map[string]manifestEntry{}
 	for _, line := range strings.Split(string(text), "\n") {
 		if m := manifestLine.FindStringSubmatch(strings.TrimSpace(line)); m != nil {

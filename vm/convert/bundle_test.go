@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/text/encoding/unicode"
+
 	"vmctl/store/needtest"
 	"vmctl/vm/disk"
 )
@@ -241,8 +243,14 @@ func TestDiskDir(t *testing.T) {
 func TestManifest(t *testing.T) {
 	dir := t.TempDir()
 	data := writeTestDisk(t, filepath.Join(dir, "disk.raw"))
-	for _, end := range []string{"\n", "\r\n"} {
-		manifest := fmt.Sprintf("SHA1(disk.raw)= %x%sSHA256 (web.ovf) = %x%s", sha1.Sum(data), end, sha256.Sum256([]byte(emptyOVF)), end)
+	plain := fmt.Sprintf("SHA1(disk.raw)= %x\nSHA256 (web.ovf) = %x\n", sha1.Sum(data), sha256.Sum256([]byte(emptyOVF)))
+	windows := strings.ReplaceAll(plain, "\n", "\r\n")
+	powerShell, err := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(windows)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for _, manifest := range []string{plain, windows, "\ufeff" + windows, powerShell} {
 		for _, archive := range []string{"", "tar -cf a.ova web.ovf web.mf disk.raw", "tar -czf a.ova web.ovf web.mf disk.raw"} {
 			for _, bad := range []string{"", "web.ovf", "disk.raw"} {
 				if err := errors.Join(

@@ -9,6 +9,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/unicode"
 )
 
 func mustParse(t *testing.T, name, text string) SourceGuest {
@@ -53,25 +56,55 @@ func TestCodePages(t *testing.T) {
 	for _, test := range []struct{ codePage, written, want string }{
 		{"windows-1252", "B\xfcro \x80", "Büro €"},
 		{"windows-1252", "B|FCro", "Büro"},
-		{"windows-1252", "Büro", "Büro"}, // saved again by an editor
+		{"UTF-8", "Büro", "Büro"},
 		{"windows-1251", "\xf1\xea\xeb\xe0\xe4", "склад"},
 		{"Shift_JIS", "\x95\x5c\x83\x7cAB", "表ポAB"}, // second bytes that are \ and |
 		{"GBK", "\xd2\xbb", "一"},                    // also valid as UTF-8
 		{"windows-949-2000", "\xc7\xd1", "한"},
-		{"", "B\xfcro", "Büro"},
-		{"unheard-of", "plain", "plain"},
+		{"", "Büro", "Büro"},
 	} {
 		g := mustParse(t, "a.vmx", fmt.Sprintf(".encoding = \"%s\"\r\nconfig.version = \"8\"\r\nscsi0:0.fileName = \"%s\"\r\n", test.codePage, test.written))
 		if got := g.Disks[0].File; got != test.want {
 			t.Errorf("%s: %q, want %q", test.codePage, got, test.want)
 		}
 	}
-	vmx := []byte(".encoding = \"unheard-of\"\nconfig.version = \"\xfc\"\n")
-	if _, err := ParseVMDescription("a.vmx", vmx); err == nil || !strings.Contains(err.Error(), "unheard-of") {
-		t.Errorf("an unknown code page: %v", err)
+	for codePage, want := range map[string]string{
+		"unheard-of": `the code page "unheard-of" is not known`,
+		"":           "line 2 is not valid utf-8",
+		"UTF-8":      "line 2 is not valid utf-8",
+		"Shift_JIS":  "line 2 is not valid shift_jis",
+	} {
+		_, err := ParseVMDescription("a.vmx", []byte(".encoding = \""+codePage+"\"\nconfig.version = \"\xfc\"\n"))
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: %v; want %s", codePage, err, want)
+		}
 	}
 	if g := mustParse(t, "a.xml", "<?xml version='1.0' encoding='windows-1252'?><domain><name>\x80</name></domain>"); g.Name != "€" {
 		t.Errorf("XML: %q", g.Name)
+	}
+}
+
+// An editor converts a file without updating its declaration.
+func TestByteOrderMarkOutranksDeclaration(t *testing.T) {
+	for name, text := range map[string]string{
+		"a.vmx":  ".encoding = \"GBK\"\r\nconfig.version = \"8\"\r\ndisplayName = \"Büro\"\r\n",
+		"a.xml":  "<?xml version='1.0' encoding='windows-1252'?>\r\n<domain><name>Büro</name></domain>",
+		"b.xml":  "<?xml version='1.0' encoding='UTF-16'?>\r\n<domain><name>Büro</name></domain>",
+		"a.conf": "name: Büro\r\ncores: 1\r\n",
+	} {
+		for _, savedAs := range []encoding.Encoding{unicode.UTF8BOM, unicode.UTF16(unicode.LittleEndian, unicode.UseBOM)} {
+			saved, err := savedAs.NewEncoder().String(text)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if g := mustParse(t, name, saved); g.Name != "Büro" {
+				t.Errorf("%s in %v: %q", name, savedAs, g.Name)
+			}
+		}
+	}
+
+	if g := mustParse(t, "a.xml", "<?xml version='1.0' encoding='utf-16'?><domain><name>Büro</name></domain>"); g.Name != "Büro" {
+		t.Errorf("UTF-8 as .NET declares it: %q", g.Name)
 	}
 }
 

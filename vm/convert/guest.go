@@ -127,15 +127,8 @@ func ParseVAppGuest(filename string, data []byte, nameOrID string) (g SourceGues
 	if len(data) > maxDescriptionSize {
 		return g, fmt.Errorf("%w: it has more than %d MiB", errBadDescription, maxDescriptionSize>>20)
 	}
-	data = parse.NormalizeText(data)
-	switch strings.ToLower(path.Ext(filename)) {
-	case ".vmx":
-		g, err = parseVMX(data)
-	case ".conf":
-		g, err = parseProxmox(data)
-	default:
-		g, err = parseXML(data, nameOrID)
-	}
+
+	g, err = parseDescription(filename, data, nameOrID)
 	switch {
 	case err != nil:
 		return g, err
@@ -162,6 +155,20 @@ func ParseVAppGuest(filename string, data []byte, nameOrID string) (g SourceGues
 		}
 	}
 	return g, nil
+}
+
+func parseDescription(filename string, data []byte, nameOrID string) (SourceGuest, error) {
+	switch strings.ToLower(path.Ext(filename)) {
+	case ".vmx":
+		return parseVMX(data)
+	case ".conf":
+		text, err := parse.NormalizeText(data)
+		if err != nil {
+			return SourceGuest{}, fmt.Errorf("%w: %w", errBadDescription, err)
+		}
+		return parseProxmox(text)
+	}
+	return parseXML(data, nameOrID)
 }
 
 // CanUseVirtioDisk reports whether the guest probably has the virtio driver that it needs if the

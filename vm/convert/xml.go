@@ -6,27 +6,35 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 
 	"vmctl/vm/parse"
 )
 
-// newXMLDecoder returns a decoder that honors the declared character set. Custom entities are an
-// error, which prevents entity expansion attacks.
-func newXMLDecoder(data []byte) *xml.Decoder {
-	d := xml.NewDecoder(stdbytes.NewReader(data))
-	d.CharsetReader = func(charset string, in io.Reader) (io.Reader, error) {
-		all, err := io.ReadAll(in)
-		if err == nil {
-			all, err = parse.CodePageToUTF8(charset, all)
-		}
-		d.CharsetReader = nil // refuse a second encoding declaration, which would copy the whole text again
-		return stdbytes.NewReader(all), err
+var xmlEncoding = regexp.MustCompile(`^\s*<\?xml\s[^>]*encoding\s*=\s*["']([^"']*)`)
+
+func declaredXMLCodePage(data []byte) string {
+	if m := xmlEncoding.FindSubmatch(data); m != nil {
+		return string(m[1])
 	}
+	return ""
+}
+
+// newXMLDecoder returns a decoder for text that is already UTF-8, whatever it declares. Custom entities are an
+// error, which prevents entity expansion attacks.
+func newXMLDecoder(text []byte) *xml.Decoder {
+	d := xml.NewDecoder(stdbytes.NewReader(text))
+	d.CharsetReader = func(_ string, in io.Reader) (io.Reader, error) { return in, nil }
 	return d
 }
 
 // parseXML selects the format by the root element.
 func parseXML(data []byte, selector string) (g SourceGuest, err error) {
+	data, err = parse.CodePageToUTF8(declaredXMLCodePage(data), data)
+	if err != nil {
+		return g, fmt.Errorf("%w: %w", errBadDescription, err)
+	}
+
 	d := newXMLDecoder(data)
 	for {
 		token, err := d.Token()

@@ -106,7 +106,12 @@ func (l *ImageDownloadCache) fetchText(ctx context.Context, u *url.URL) (string,
 	if err != nil {
 		return "", fmt.Errorf("look for its checksum in %s: %w", path.Base(u.Path), err)
 	}
-	return string(parse.NormalizeText(data)), nil
+
+	text, err := parse.NormalizeText(data)
+	if err != nil {
+		return "", nil // some servers answer every path with the image
+	}
+	return string(text), nil
 }
 
 // findChecksum returns the checksum of name in a list with lines of the form "SUM name", "SUM

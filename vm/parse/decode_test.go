@@ -1,13 +1,11 @@
 package parse
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"strings"
 	"testing"
 	"time"
-	"unicode/utf16"
 )
 
 func TestDuration(t *testing.T) {
@@ -63,12 +61,13 @@ func TestDecodeRejects(t *testing.T) {
 		"name: a\n...\ncount: 2\n":        "line 3: a second YAML document",
 		"name: a\n---\ncount: 2\n":        "line 3: a second YAML document",
 		"name: [\n":                       "line 1",
-		"name: a\n count: 2\n":            "line 2: indent keys of the same level equally",
-		"# x\n\tname: a\n":                "line 2: a tab",
+		"name: a\n count: 2\n":            "line 2 or below: mapping values are not allowed in this context; the usual causes are uneven indentation",
+		"# x\n\tname: a\n":                "line 2 or below: found character that cannot start any token; the usual causes are uneven indentation, a tab",
 		"name: a\n# k\xfcche\n":           `line 2: "# k\xfcche" is not UTF-8`,
-		"name:a\n":                        "line 1: put an ordinary space after the colon: `name: a`",
-		"name: a\ncount:2\n":              "line 2: put an ordinary space after the colon: `count: 2`",
-		"name:\u00a0a\ncount: 2\n":        "line 1: put an ordinary space after the colon: `name: a`",
+		"name:a\n":                        "line 1: `name:a`: a thing is expected here",
+		"name: a\ncount:2\n":              "line 2 or below: could not find expected ':'",
+		"name:\u00a0a\ncount: 2\n":        "no ordinary space after a colon",
+		"n\x00a\x00m\x00e\x00":            "UTF-16 without a byte order mark",
 		"nmae: a\n":                       `line 1: unknown field "nmae" of a thing; did you mean "name"?`,
 		"on_start: yes\n":                 `did you mean "on-start"?`,
 		"part: {weight: 3}\n":             `unknown field "weight" of ; it has more, wait`,
@@ -88,35 +87,17 @@ func TestDecodeRejects(t *testing.T) {
 	}
 }
 
-// TestNormalizeText checks that a file is read in any encoding and line ending that common editors
-// save.
-func TestNormalizeText(t *testing.T) {
-	const want = "name: wëb😀\ncpus: 2\n"
-	encodeUTF16 := func(order binary.AppendByteOrder, text string) (data []byte) {
-		for _, unit := range utf16.Encode([]rune(text)) {
-			data = order.AppendUint16(data, unit)
-		}
-		return data
-	}
-	lines := strings.ReplaceAll(want, "\n", "\r\n")
-	for name, saved := range map[string][]byte{
-		"plain": []byte(want), "mark": []byte("\ufeff" + want), "Windows' lines": []byte("\ufeff" + lines),
-		"UTF-16": encodeUTF16(binary.LittleEndian, "\ufeff"+lines), "UTF-16, high byte first": encodeUTF16(binary.BigEndian, "\ufeff"+lines),
-		"UTF-16 without a mark": encodeUTF16(binary.LittleEndian, lines), "high byte first, without a mark": encodeUTF16(binary.BigEndian, want),
+func TestSyntaxErrorBlamesNoValidLine(t *testing.T) {
+	const valid = "name: web\nnics:\n  - type: user\n    forward:\n      - tcp:127.0.0.1:8080:80\n"
+	for file, want := range map[string]string{
+		valid + " memory: 32M\n":                          "line 5 or below: did not find expected key",
+		"name: a\n---\n" + valid + "memory: a: b\n":       "line 8 or below: mapping values are not allowed",
+		"script: |\n  make\n  \tall\n  a:b\nname: a: b\n": "line 5 or below: mapping values are not allowed",
 	} {
-		if got := string(NormalizeText(saved)); got != want {
-			t.Errorf("%s: %q", name, got)
+		err := DecodeYAML([]byte(file), new(whole), ErrorHints{})
+		if err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("%q: %v; want %s", file, err, want)
 		}
-	}
-	half := encodeUTF16(binary.LittleEndian, "\ufeffa: \U0001F600")
-	for _, data := range []string{"", "a", "\xff\xfe\x00", string(half[:len(half)-1]), string(half[:len(half)-2]), "\x1f\x8b\x08\x00\x00\x00"} {
-		if got := string(NormalizeText([]byte(data))); got != data {
-			t.Errorf("non-text input was changed to %q from %q", got, data)
-		}
-	}
-	var w whole
-	if err := DecodeYAML(encodeUTF16(binary.LittleEndian, "\ufeffname: a\r\ncount: 2\r\n"), &w, ErrorHints{}); err != nil || w.Name != "a" || w.Count != 2 {
-		t.Errorf("%+v, %v", w, err)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
 
@@ -27,7 +28,13 @@ type Document struct {
 // Documents returns the documents of a file, except for empty ones. An error concerns only its own document.
 func Documents(data []byte) iter.Seq2[Document, error] {
 	return func(yield func(Document, error) bool) {
-		for linesBefore, source := range splitAtMarkers(NormalizeText(data)) {
+		text, err := NormalizeText(data)
+		if err != nil {
+			yield(Document{}, Problems{err.Error()})
+			return
+		}
+
+		for linesBefore, source := range splitAtMarkers(text) {
 			if bom := []byte("\ufeff"); bytes.HasPrefix(bytes.TrimSpace(source), bom) { // the file was concatenated
 				source = bytes.Replace(source, bom, nil, 1)
 			}
@@ -140,7 +147,7 @@ func shiftLine(err error, linesBefore int) error {
 
 func yamlTrees(source []byte) iter.Seq2[*yaml.Node, error] {
 	return func(yield func(*yaml.Node, error) bool) {
-		if err := CheckDocumentSize(source); err != nil {
+		if err := cmp.Or(CheckDocumentSize(source), checkUTF8(source)); err != nil {
 			yield(nil, err)
 			return
 		}
@@ -149,15 +156,31 @@ func yamlTrees(source []byte) iter.Seq2[*yaml.Node, error] {
 		switch err := decoder.Decode(&document); {
 		case errors.Is(err, io.EOF):
 		case err != nil:
-			yield(nil, Problems{cmp.Or(syntaxHint(source), yamlErrorHints.Replace(strings.TrimPrefix(err.Error(), "yaml: ")))})
-		case document.Content[0].Kind == yaml.ScalarNode && syntaxHint(source) != "":
-			yield(nil, Problems{syntaxHint(source)})
+			yield(nil, syntaxError(err))
 		case !errors.Is(decoder.Decode(new(yaml.Node)), io.EOF):
 			yield(nil, Problems{"the file continues after the end of the document: indent top-level keys equally, and put `---` between documents"})
 		default:
 			yield(document.Content[0], nil)
 		}
 	}
+}
+
+// checkUTF8 names the line, which the parser does not do for this error.
+func checkUTF8(source []byte) error {
+	number := 0
+	for line := range bytes.Lines(source) {
+		number++
+		if !utf8.Valid(line) {
+			return Problems{fmt.Sprintf("line %d: %q is not UTF-8: save the file in that encoding", number, bytes.TrimSpace(line))}
+		}
+	}
+	return nil
+}
+
+// syntaxError returns the parser's message. Its line is where the enclosing block begins, or the last one that it could read.
+func syntaxError(err error) Problems {
+	message := leadingLine.ReplaceAllString(strings.TrimPrefix(err.Error(), "yaml: "), "$0 or below")
+	return Problems{message + "; the usual causes are uneven indentation, a tab, missing quotes, or no ordinary space after a colon"}
 }
 
 var standardTags = strings.Fields("!!str !!int !!float !!bool !!null !!map !!seq !!merge !!binary !!timestamp")

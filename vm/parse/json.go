@@ -84,7 +84,10 @@ func (r *jsonReader) value() *yaml.Node {
 // DecodeJSON decodes one JSON value by the json tags of into, within the limits of a document. It rejects unknown and repeated keys,
 // and the text that CheckText rejects.
 func DecodeJSON(data []byte, into any) error {
-	data = NormalizeText(data)
+	data, err := NormalizeText(data)
+	if err != nil {
+		return err
+	}
 	if err := CheckDocumentSize(data); err != nil {
 		return err
 	}

@@ -2,18 +2,18 @@ package parse
 
 import (
 	"bytes"
-	"encoding/binary"
+	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"regexp"
-	"slices"
 	"strings"
-	"unicode/utf16"
-	"unicode/utf8"
 
-	"golang.org/x/text/encoding/charmap"
+	"golang.org/x/text/encoding"
 	"golang.org/x/text/encoding/htmlindex"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 )
 
 // MaxFileSize limits the size of a user-written file, because the path may name an endless device.
@@ -21,17 +21,26 @@ const MaxFileSize = 1 << 20
 
 // ReadTextFile reads a user-written file of at most MaxFileSize bytes and normalizes it with
 // NormalizeText.
-func ReadTextFile(path string) ([]byte, error) {
+func ReadTextFile(path string) ([]byte, error) { return readFile(path, NormalizeText) }
+
+// ReadKeyFile is like ReadTextFile for an encryption key, which may also consist of random bytes.
+func ReadKeyFile(path string) ([]byte, error) { return readFile(path, decodeMarked) }
+
+// ReadText is like ReadTextFile for an open reader. displayName is used in error messages.
+func ReadText(in io.Reader, displayName string) ([]byte, error) {
+	return read(in, displayName, NormalizeText)
+}
+
+func readFile(path string, convert func([]byte) ([]byte, error)) ([]byte, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
-	return ReadText(file, path)
+	return read(file, path, convert)
 }
 
-// ReadText is like ReadTextFile for an open reader. displayName is used in error messages.
-func ReadText(in io.Reader, displayName string) ([]byte, error) {
+func read(in io.Reader, displayName string, convert func([]byte) ([]byte, error)) ([]byte, error) {
 	data, err := io.ReadAll(io.LimitReader(in, MaxFileSize+1))
 	if err != nil {
 		return nil, err
@@ -39,75 +48,71 @@ func ReadText(in io.Reader, displayName string) ([]byte, error) {
 	if len(data) > MaxFileSize {
 		return nil, fmt.Errorf("%s is larger than 1 MiB", displayName)
 	}
-	return NormalizeText(data), nil
+
+	text, err := convert(data)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", displayName, err)
+	}
+	return text, nil
 }
 
-// NormalizeText converts text to UTF-8 with LF line endings and no byte order mark, because Windows
-// editors may save UTF-16, a BOM or CRLF. Data that is not valid UTF-16 is not transcoded.
-func NormalizeText(data []byte) []byte {
-	if order := utf16ByteOrder(data); order != nil {
-		units := make([]uint16, len(data)/2)
-		for i := range units {
-			units[i] = order.Uint16(data[2*i:])
-		}
-		// Decoding silently replaces invalid sequences, so check the round trip.
-		if runes := utf16.Decode(units); len(data)%2 == 0 && slices.Equal(utf16.Encode(runes), units) {
-			data = []byte(string(runes))
-		}
+// NormalizeText converts text with a byte order mark to UTF-8 without one, and CRLF to LF, because
+// Windows saves files so. Other bytes stay as they are: the format decides where they must be UTF-8.
+func NormalizeText(data []byte) ([]byte, error) {
+	text, err := decodeMarked(data)
+	if err != nil {
+		return nil, err
 	}
-	return bytes.ReplaceAll(bytes.TrimPrefix(data, []byte("\ufeff")), []byte("\r\n"), []byte("\n"))
+	return text, checkNoNUL(text)
 }
 
-// utf16ByteOrder returns the byte order of UTF-16 text, or nil for other data. Without a BOM it
-// goes by the zero bytes in the first two characters, which other text never has.
-func utf16ByteOrder(data []byte) binary.ByteOrder {
-	if len(data) < 2 {
-		return nil
+func decodeMarked(data []byte) ([]byte, error) { return decode(data, encoding.Nop, "UTF-16") }
+
+// decode reads data in the encoding of its byte order mark, or else in unmarked. An error calls the encoding name.
+func decode(data []byte, unmarked encoding.Encoding, name string) ([]byte, error) {
+	text, _, err := transform.Bytes(unicode.BOMOverride(unmarked.NewDecoder()), data)
+	if err != nil {
+		return nil, err
 	}
-	zeros := make([]bool, 4)
-	for i := range min(len(data), 4) {
-		zeros[i] = data[i] == 0
+
+	replacement := []byte("\ufffd") // decoders write it for invalid input, and report no error
+	if bytes.Count(text, replacement) > bytes.Count(data, replacement) {
+		before, _, _ := bytes.Cut(text, replacement)
+		return nil, fmt.Errorf("line %d is not valid %s: correct it, or convert the file to UTF-8", bytes.Count(before, []byte("\n"))+1, name)
 	}
-	switch {
-	case data[0] == 0xff && data[1] == 0xfe, slices.Equal(zeros, []bool{false, true, false, true}):
-		return binary.LittleEndian
-	case data[0] == 0xfe && data[1] == 0xff, slices.Equal(zeros, []bool{true, false, true, false}):
-		return binary.BigEndian
+	return bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), nil
+}
+
+func checkNoNUL(text []byte) error {
+	if bytes.IndexByte(text, 0) >= 0 {
+		return errors.New("it has NUL bytes, so it is binary, UTF-32, or UTF-16 without a byte order mark: save it as UTF-8 text")
 	}
 	return nil
 }
 
-// codePageNames maps the names that VMware on Windows uses to those of the WHATWG encoding standard.
+// codePageNames maps the names that VMware and .NET write to those of the WHATWG encoding standard.
 var codePageNames = map[string]string{
-	"": "windows-1252", "windows-932": "shift_jis", "windows-936": "gbk", "windows-950": "big5", "windows-65001": "utf-8",
+	"": "utf-8", "windows-932": "shift_jis", "windows-936": "gbk", "windows-950": "big5", "windows-65001": "utf-8",
 	"cp932": "shift_jis", "cp936": "gbk", "cp949": "euc-kr", "cp950": "big5",
+	"utf-16": "utf-8", // as in HTML: the declaration could not have been read in real UTF-16
 }
 
-// CodePageToUTF8 converts text in the given code page to UTF-8. An empty codePage means Windows-1252.
-// Text that is already UTF-8 is returned unchanged, because editors convert a file without updating
-// its declaration.
+// CodePageToUTF8 is like NormalizeText for a file that declares its code page. An empty codePage means UTF-8.
+// A byte order mark outranks the declaration, because editors convert a file without updating that.
 func CodePageToUTF8(codePage string, data []byte) ([]byte, error) {
-	if !bytes.ContainsFunc(data, func(r rune) bool { return r >= utf8.RuneSelf }) {
-		return data, nil
-	}
 	label := strings.TrimSuffix(strings.ToLower(strings.TrimSpace(codePage)), "-2000")
 	label = strings.Replace(label, "windows_", "windows-", 1)
-	if known, ok := codePageNames[label]; ok {
-		label = known
-	}
+	label = cmp.Or(codePageNames[label], label)
 	page, err := htmlindex.Get(label)
-	if utf8.Valid(data) {
-		// A character of an East Asian code page can look like a two-byte UTF-8 sequence. In real
-		// UTF-8 those scripts take three bytes.
-		_, singleByte := page.(*charmap.Charmap)
-		if err != nil || singleByte || strings.HasPrefix(label, "utf") || bytes.ContainsFunc(data, func(r rune) bool { return r >= 0x800 }) {
-			return data, nil
-		}
+	if err != nil {
+		return nil, fmt.Errorf("the code page %.40q is not known: save the file as UTF-8, and declare that", codePage)
 	}
-	if err != nil || strings.HasPrefix(label, "utf-16") {
-		return nil, fmt.Errorf("the code page %.40q is not known: save the file as UTF-8", codePage)
+
+	text, err := decode(data, page, label)
+	if err != nil {
+		return nil, err
 	}
-	return page.NewDecoder().Bytes(data)
+	return text, checkNoNUL(text)
 }
 
 var vmwareEncoding = regexp.MustCompile(`(?im)^[ \t]*\.?encoding[ \t]*=[ \t]*"?([^"\s]*)`)

@@ -23,7 +23,10 @@ func ParseSpec(data []byte) (Spec, error) {
 	if len(data) > maxSpecSize {
 		return Spec{}, &SpecError{Problems: []string{fmt.Sprintf("the file is larger than %v", Size(maxSpecSize))}}
 	}
-	data = parse.NormalizeText(data)
+	data, err := parse.NormalizeText(data)
+	if err != nil {
+		return Spec{}, &SpecError{Problems: []string{err.Error()}}
+	}
 	if err := parse.DecodeYAML(data, &s, specTerms); err != nil {
 		return Spec{}, parseError(s.Name, err)
 	}
