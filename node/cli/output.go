@@ -8,6 +8,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
@@ -73,20 +74,8 @@ func formatSeconds(seconds float64) string {
 	return (time.Duration(seconds) * time.Second).String()
 }
 
-// formatBytes formats a size with binary units.
-func formatBytes(n int64) string {
-	const unit = 1024
-	if n < unit {
-		return fmt.Sprintf("%d B", n)
-	}
-	value, suffix := float64(n), ""
-	for _, suffix = range []string{"KiB", "MiB", "GiB", "TiB"} {
-		if value /= unit; value < unit {
-			break
-		}
-	}
-	return fmt.Sprintf("%.1f %s", value, suffix)
-}
+// formatBytes formats a size with binary units. A difference of two counters can be negative for a moment.
+func formatBytes(n int64) string { return humanize.IBytes(uint64(max(n, 0))) }
 
 // ifElse returns yes if b is true, and no otherwise.
 func ifElse(b bool, yes, no string) string {
