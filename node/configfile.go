@@ -150,14 +150,7 @@ func saveLastConfig(stateDir string, data []byte, log *slog.Logger) {
 	if saved, err := os.ReadFile(path); err == nil && string(saved) == string(data) {
 		return
 	}
-	files := durable.FileSystem{}
-	file, err := files.WriteAtomic(path, func(f *durable.File) error {
-		_, err := f.Write(data)
-		return errors.Join(err, f.Sync())
-	})
-	if err == nil {
-		err = errors.Join(file.Close(), files.SyncDir(stateDir))
-	}
+	err := durable.FileSystem{}.WriteFile(path, data)
 	if err != nil {
 		log.Warn("cannot save a copy of the config file as a fallback for later starts", "error", err)
 	}

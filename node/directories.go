@@ -206,12 +206,7 @@ func readUsedDirs(file string) (dirs usedDirs, err error) {
 }
 
 func writeUsedDirs(path string, dirs usedDirs) error {
-	files := durable.FileSystem{}
-	file, err := files.WriteAtomic(path, func(f *durable.File) error { return errors.Join(json.NewEncoder(f).Encode(dirs), f.Sync()) })
-	if err != nil {
-		return err
-	}
-	return errors.Join(file.Close(), files.SyncDir(filepath.Dir(path)))
+	return durable.FileSystem{}.WriteJSON(path, dirs)
 }
 
 func hasDatabase(stateDir string) bool { return exists(filepath.Join(stateDir, databaseName)) }

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"vmctl/store/durable"
 	"vmctl/vm/cloudinit"
 	"vmctl/vm/disk"
 	"vmctl/vm/qmp"
@@ -84,22 +85,16 @@ func CopyISOTo(ctx context.Context, dir string, d specs.Drive) error {
 		return err
 	}
 	defer source.Close()
-	target, err := os.CreateTemp(dir, d.Copy+".*")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(target.Name()) // a no-op after the rename
-	defer target.Close()
-	const step = 64 << 20
-	for ; size > 0; size -= step {
-		if _, err := io.CopyN(target, source, min(size, step)); err != nil || ctx.Err() != nil {
-			return fmt.Errorf("copy %s: %w", d.Image, errors.Join(err, ctx.Err()))
+
+	return durable.FileSystem{}.Replace(filepath.Join(dir, d.Copy), func(target *durable.File) error {
+		const step = 64 << 20
+		for ; size > 0; size -= step {
+			if _, err := io.CopyN(target, source, min(size, step)); err != nil || ctx.Err() != nil {
+				return fmt.Errorf("copy %s: %w", d.Image, errors.Join(err, ctx.Err()))
+			}
 		}
-	}
-	if err := target.Sync(); err != nil {
-		return err
-	}
-	return os.Rename(target.Name(), filepath.Join(dir, d.Copy))
+		return target.Sync()
+	})
 }
 
 // CheckFreeSpaceForISOCopy creates dir, and fails if a copy of size bytes would use up the free

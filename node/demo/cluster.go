@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/google/renameio/v2"
+
 	"vmctl/node/api"
 	"vmctl/node/witness"
 	"vmctl/vm"
@@ -120,13 +122,7 @@ func (c *Cluster) RouteSocket() error {
 	if current == node.socket() {
 		return nil
 	}
-
-	next := c.Socket() + ".next"
-	err := os.Symlink(node.socket(), next)
-	if err != nil {
-		return err
-	}
-	return os.Rename(next, c.Socket())
+	return renameio.Symlink(node.socket(), c.Socket())
 }
 
 func (c *Cluster) startHosts() error {

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"vmctl/vm/disk"
+	"vmctl/store/durable"
 )
 
 // incidentMemory is how long a media error or a missing drive is reported. The count of errors never falls, and a drive may have been
@@ -125,20 +125,5 @@ func LoadInventory(path string) (Inventory, error) {
 
 // Save replaces the file with the inventory.
 func (known Inventory) Save(path string) error {
-	data, err := json.Marshal(known)
-	if err != nil {
-		return err
-	}
-
-	file, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-
-	_, err = file.Write(data)
-	err = errors.Join(err, file.Sync(), file.Close())
-	if err != nil {
-		return err
-	}
-	return disk.DurableReplace(path+".new", path)
+	return durable.FileSystem{}.WriteJSON(path, known)
 }

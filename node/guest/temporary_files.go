@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"vmctl/node/state"
 	"vmctl/store/durable"
@@ -18,7 +19,7 @@ func removeTemporaryFiles(g *state.Guest) {
 		entries, _ := os.ReadDir(dir) // few guests have all of them
 		for _, entry := range entries {
 			path := filepath.Join(dir, entry.Name())
-			isGuards := path == g.Layout.ExitRecordPath()+".new" && !disk.IsMissing(g.Layout.GuardConfigPath()) // it outlives the agent
+			isGuards := strings.HasPrefix(path, g.Layout.ExitRecordPath()) && !disk.IsMissing(g.Layout.GuardConfigPath()) // it outlives the agent
 			if suffix := filepath.Ext(path); (suffix == durable.TemporarySuffix || suffix == ".new") && !entry.IsDir() && !isGuards {
 				failures = errors.Join(failures, removeIfExists(path))
 			}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"vmctl/node/records"
+	"vmctl/store/durable"
 	"vmctl/vm/disk"
 )
 
@@ -26,6 +27,24 @@ func TestStartingAgentRemovesTemporaryFiles(t *testing.T) {
 	for name, want := range isTemporary {
 		if got := disk.IsMissing(filepath.Join(g.Layout.State, name)); got != want {
 			t.Errorf("%s was removed: %t, want %t", name, got, want)
+		}
+	}
+}
+
+func TestStartingAgentSparesTheGuardsTemporaryFile(t *testing.T) {
+	t.Parallel()
+	g := newTestGuest(t, "a")
+	written := []string{g.Layout.GuardConfigPath(), g.Layout.ExitRecordPath() + durable.TemporarySuffix, g.Layout.ExitRecordPath() + ".new"}
+	for _, path := range written {
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, nil, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	removeTemporaryFiles(g.Guest.Guest)
+	for _, path := range written {
+		if disk.IsMissing(path) {
+			t.Errorf("%s was removed", path)
 		}
 	}
 }

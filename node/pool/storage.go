@@ -74,14 +74,11 @@ func (d directory) claim(context.Context) (id string, err error) {
 		return "", err
 	}
 	id = uuid.NewString()
-	marker, err := durable.FileSystem{}.WriteAtomic(filepath.Join(d.dir(), markerName), func(f *durable.File) error {
-		_, err := f.Write([]byte(id + "\n"))
-		return errors.Join(err, f.Sync())
-	})
+	err = durable.FileSystem{}.WriteFile(filepath.Join(d.dir(), markerName), []byte(id+"\n"))
 	if err != nil {
 		return "", err
 	}
-	return id, errors.Join(marker.Close(), disk.SyncDirectory(d.dir()), disk.SyncDirectory(d.path))
+	return id, disk.SyncDirectory(d.path)
 }
 
 func (d directory) checkMountOptions() error {

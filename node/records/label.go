@@ -55,14 +55,11 @@ func (l GuestMetadataFile) Write(dir string) error {
 	if old, err := os.ReadFile(filepath.Join(dir, GuestMetadataFileName)); err == nil && string(old) == string(data)+"\n" {
 		return nil
 	}
-	file, err := durable.FileSystem{}.WriteAtomic(filepath.Join(dir, GuestMetadataFileName), func(f *durable.File) error {
-		_, err := f.Write(append(data, '\n'))
-		return errors.Join(err, f.Sync())
-	})
+	err = durable.FileSystem{}.WriteFile(filepath.Join(dir, GuestMetadataFileName), append(data, '\n'))
 	if err != nil {
 		return fmt.Errorf("label %s: %w", dir, err)
 	}
-	return errors.Join(file.Close(), durable.FileSystem{}.SyncDir(dir))
+	return nil
 }
 
 // ReadGuestMetadataFile reads the metadata file in dir. It returns fs.ErrNotExist if there is none.

@@ -15,6 +15,7 @@ import (
 
 	"vmctl/node/transport"
 	"vmctl/node/transport/keyring"
+	"vmctl/store/durable"
 )
 
 func (r *Registry) pinsPath() string { return filepath.Join(r.Dir, "pins") }
@@ -22,13 +23,10 @@ func (r *Registry) pinsPath() string { return filepath.Join(r.Dir, "pins") }
 // writePins passes the pins to the local member, which reads them at each handshake. Each start of the member writes them anew.
 func (r *Registry) writePins(pins keyring.Pins) error {
 	data, err := msgpack.Marshal(pins)
-	if err == nil {
-		err = os.WriteFile(r.pinsPath()+".new", data, 0o600)
-	}
 	if err != nil {
 		return err
 	}
-	return os.Rename(r.pinsPath()+".new", r.pinsPath())
+	return durable.FileSystem{}.WriteFile(r.pinsPath(), data)
 }
 
 // CheckPinned returns an error unless a chain begins with the key of a member of the cluster.

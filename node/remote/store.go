@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/google/renameio/v2"
 	"go.yaml.in/yaml/v3"
 
 	"vmctl/node/api"
@@ -139,16 +140,17 @@ func (s Store) Put(site Site) error {
 	if err = errors.Join(err, os.MkdirAll(s.Dir, 0o700)); err != nil {
 		return fmt.Errorf("store remote %s: %w", site.Name, err)
 	}
-	file, err := os.CreateTemp(s.Dir, ".new-")
+
+	file, err := renameio.TempFile(s.Dir, path) // unlike renameio.WriteFile, it does not keep a wider mode
 	if err != nil {
 		return fmt.Errorf("store remote %s: %w", site.Name, err)
 	}
-	defer os.Remove(file.Name())
-	_, err = file.Write(data)
-	if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
+	defer file.Cleanup()
+
+	if _, err := file.Write(data); err != nil {
 		return fmt.Errorf("store remote %s: %w", site.Name, err)
 	}
-	return os.Rename(file.Name(), path)
+	return file.CloseAtomicallyReplace()
 }
 
 // Remove deletes a site.

@@ -16,6 +16,7 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/transport"
+	"vmctl/store/durable"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
@@ -172,13 +173,17 @@ func receiveFile(conn *wire.Conn, dir string, f records.BootFile) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	path := filepath.Join(dir, filepath.Base(f.Name))
-	file, err := os.OpenFile(path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+
+	err := durable.FileSystem{}.Replace(filepath.Join(dir, filepath.Base(f.Name)), func(file *durable.File) error {
+		return receiveContent(conn, file, f)
+	})
 	if err != nil {
 		return err
 	}
-	defer os.Remove(path + ".new") // already renamed on success
-	defer file.Close()
+	return errors.Join(disk.SyncDirectory(dir), disk.SyncDirectory(filepath.Dir(dir))) // the replica must be bootable after a power cut
+}
+
+func receiveContent(conn *wire.Conn, file *durable.File, f records.BootFile) error {
 	hash := sha256.New()
 	for got := int64(0); got < f.Size; {
 		_, body, err := conn.Receive()
@@ -198,14 +203,8 @@ func receiveFile(conn *wire.Conn, dir string, f records.BootFile) error {
 			return err
 		}
 	}
-	if !cd && !bytes.Equal(hash.Sum(nil), f.Sum) {
+	if !specs.IsPrivateISOFilename(f.Name) && !bytes.Equal(hash.Sum(nil), f.Sum) {
 		return fmt.Errorf("boot file %s arrived damaged", f.Name)
 	}
-	if err := file.Sync(); err != nil {
-		return err
-	}
-	if err := os.Rename(path+".new", path); err != nil {
-		return err
-	}
-	return errors.Join(disk.SyncDirectory(dir), disk.SyncDirectory(filepath.Dir(dir))) // the replica must be bootable after a power cut
+	return file.Sync()
 }

@@ -271,11 +271,7 @@ func (a *retentionAges) advance(path string, list []records.DivergedDisks) error
 		return nil
 	}
 	a.storedAt = now
-	file, err := durable.FileSystem{}.WriteAtomic(path, func(f *durable.File) error { return errors.Join(json.NewEncoder(f).Encode(ages), f.Sync()) })
-	if err != nil {
-		return err
-	}
-	return file.Close()
+	return durable.FileSystem{}.WriteJSON(path, ages)
 }
 
 // removeDir deletes a directory of diverged disks. It deletes the targets of its links

@@ -2,7 +2,6 @@ package unlock
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -43,16 +42,12 @@ func (r MountRecord) Save(stateDir string) error {
 	}
 	mountPoint := func(path string) string { return table.Holding(filepath.Join(mounts.Resolve(path))).Mountpoint }
 	stateDir, _ = filepath.Abs(stateDir)
-	now, files := stateMount{stateDir, mountPoint(stateDir)}, durable.FileSystem{}
+	now := stateMount{stateDir, mountPoint(stateDir)}
 	if now.MountPoint == "/" || now.MountPoint == mountPoint(string(r)) {
 		now = stateMount{}
 	}
 	if now == r.read() {
 		return nil
 	}
-	file, err := files.WriteAtomic(string(r), func(f *durable.File) error { return errors.Join(json.NewEncoder(f).Encode(now), f.Sync()) })
-	if err != nil {
-		return err
-	}
-	return errors.Join(file.Close(), files.SyncDir(filepath.Dir(string(r))))
+	return durable.FileSystem{}.WriteJSON(string(r), now)
 }

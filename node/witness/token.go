@@ -84,14 +84,7 @@ func (w *witnessServer) writeToken(token transport.OneTimeToken) error {
 
 // writeSecret is durable, so that a power cut does not bring back a token that was used.
 func (w *witnessServer) writeSecret(name string, data []byte) error {
-	var files durable.FileSystem
-	file, err := files.WriteAtomic(filepath.Join(w.config.StateDir, name), func(file *durable.File) error {
-		_, err := file.Write(data)
-		return errors.Join(err, file.Sync())
-	})
-	if err == nil {
-		err = errors.Join(file.Close(), files.SyncDir(w.config.StateDir))
-	}
+	err := durable.FileSystem{}.WriteFile(filepath.Join(w.config.StateDir, name), data)
 	if err != nil {
 		return fmt.Errorf("write the witness's token: %w", err)
 	}

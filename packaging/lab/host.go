@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/google/renameio/v2"
+
 	"vmctl/node/api"
 	"vmctl/packaging/lab/drive"
 	"vmctl/vm/network"
@@ -142,10 +144,7 @@ func (h *Host) InstallScript(programName, script string) error {
 	if err := os.MkdirAll(h.binDir(), 0o755); err != nil {
 		return err
 	}
-	if err := os.WriteFile(path+".new", []byte("#!/bin/bash\n"+script), 0o755); err != nil {
-		return err
-	}
-	return os.Rename(path+".new", path)
+	return renameio.WriteFile(path, []byte("#!/bin/bash\n"+script), 0o755, renameio.WithTempDir(h.binDir()))
 }
 
 // WriteAgentConfig replaces the agent's config file. It takes effect at the agent's next start.

@@ -1,6 +1,7 @@
 package durable
 
 import (
+	"encoding/json"
 	"errors"
 	"io/fs"
 	"os"
@@ -90,6 +91,39 @@ func (f FileSystem) WriteAtomic(path string, writeContent func(*File) error) (*F
 		return nil, errors.Join(err, file.Close(), f.Remove(temporary))
 	}
 	return file, nil
+}
+
+// Replace is WriteAtomic for a file that need not stay open.
+func (f FileSystem) Replace(path string, writeContent func(*File) error) error {
+	file, err := f.WriteAtomic(path, writeContent)
+	if err != nil {
+		return err
+	}
+	return file.Close()
+}
+
+// WriteFile atomically creates or replaces the file at path, with mode 0600. Once it has returned,
+// the content and the name survive a power loss. A path must have one writer at a time.
+func (f FileSystem) WriteFile(path string, data []byte) error {
+	err := f.Replace(path, func(file *File) error {
+		if _, err := file.Write(data); err != nil {
+			return err
+		}
+		return file.Sync()
+	})
+	if err != nil {
+		return err
+	}
+	return f.SyncDir(filepath.Dir(path))
+}
+
+// WriteJSON is WriteFile for a value in JSON, on one line.
+func (f FileSystem) WriteJSON(path string, value any) error {
+	data, err := json.Marshal(value)
+	if err != nil {
+		return err
+	}
+	return f.WriteFile(path, append(data, '\n'))
 }
 
 // TemporarySuffix ends the names of WriteAtomic's temporary files. A power loss can leave such

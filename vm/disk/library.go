@@ -20,6 +20,8 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
+
+	"vmctl/store/durable"
 )
 
 // ImageDownloadCache is a directory of downloaded images. It is safe for concurrent use within one
@@ -116,17 +118,6 @@ func readEntry(dir string) (e DownloadedImage, err error) {
 	}
 	e.Bytes = info.Size()
 	return e, nil
-}
-
-func writeJSON(path string, value any) error {
-	data, err := json.Marshal(value)
-	if err != nil {
-		return err
-	}
-	if err := os.WriteFile(path+".new", data, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(path+".new", path)
 }
 
 // List returns the downloaded images, sorted by name.
@@ -261,7 +252,6 @@ func (l *ImageDownloadCache) Upload(ctx context.Context, name string, size int64
 	part := filepath.Join(dir, uploadFileName)
 	defer os.Remove(dir) // succeeds only if it is empty
 	defer os.Remove(part)
-	defer os.Remove(part + ".new")
 	if left, err := spaceAboveReserve(dir); err == nil && size > left {
 		return e, fmt.Errorf("%w: upload %s: it has %d MiB, but only %d MiB are free beyond the reserve for guests",
 			ErrFreeSpaceReserved, name, size>>20, max(left, 0)>>20)
@@ -274,7 +264,7 @@ func (l *ImageDownloadCache) Upload(ctx context.Context, name string, size int64
 		e.Path, err = unpack(ctx, part, dir, name)
 	}
 	if err == nil {
-		err = writeJSON(filepath.Join(dir, entryFileName), e)
+		err = durable.FileSystem{}.WriteJSON(filepath.Join(dir, entryFileName), e)
 	}
 	if err != nil {
 		return e, fmt.Errorf("upload %s: %w", name, err)

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/klauspost/compress/zstd"
+
+	"vmctl/store/durable"
 )
 
 // Send writes the image at path for another host's Receive. The compression drops the holes, and adds a checksum.
@@ -68,7 +70,7 @@ func (l *ImageDownloadCache) Receive(ctx context.Context, image DownloadedImage,
 	if err := receiveFile(ctx, content, image); err != nil {
 		return DownloadedImage{}, err
 	}
-	return image, writeJSON(filepath.Join(dir, entryFileName), image)
+	return image, durable.FileSystem{}.WriteJSON(filepath.Join(dir, entryFileName), image)
 }
 
 // receiveFile uses the temporary names of an upload, so that RemoveInterruptedUploads finds them.
@@ -80,7 +82,6 @@ func receiveFile(ctx context.Context, content io.Reader, image DownloadedImage) 
 	part := filepath.Join(dir, uploadFileName)
 	defer os.Remove(dir) // succeeds only if it is empty
 	defer os.Remove(part)
-	defer os.Remove(part + ".new")
 
 	decoder, err := zstd.NewReader(content, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(64<<20))
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"vmctl/store/durable"
 	"vmctl/vm/wait"
 )
 
@@ -117,7 +118,7 @@ func (l *ImageDownloadCache) fetch(ctx context.Context, u *url.URL, checksum str
 	if e.Path, err = unpack(ctx, file, dir, e.Name); err != nil {
 		return e, err
 	}
-	if err := writeJSON(filepath.Join(dir, entryFileName), e); err != nil {
+	if err := (durable.FileSystem{}).WriteJSON(filepath.Join(dir, entryFileName), e); err != nil {
 		return e, err
 	}
 	_ = os.Remove(filepath.Join(dir, downloadStateFileName))
@@ -213,7 +214,7 @@ func (l *ImageDownloadCache) download(ctx context.Context, u *url.URL, dir strin
 		}
 	case response.StatusCode == http.StatusOK:
 		have, state = 0, downloadState{Version: contentVersion(response), Total: max(response.ContentLength, 0)}
-		if err := errors.Join(file.Truncate(0), writeJSON(filepath.Join(dir, downloadStateFileName), state)); err != nil {
+		if err := errors.Join(file.Truncate(0), durable.FileSystem{}.WriteJSON(filepath.Join(dir, downloadStateFileName), state)); err != nil {
 			return permanentError{err}
 		}
 	case response.StatusCode == http.StatusRequestedRangeNotSatisfiable:

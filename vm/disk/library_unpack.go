@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	"github.com/klauspost/compress/zstd"
+
+	"vmctl/store/durable"
 )
 
 // decompressors lists the supported compression formats with their magic bytes and filename
@@ -57,7 +59,7 @@ func unpack(ctx context.Context, file, dir, name string) (path string, err error
 			err = errors.Join(writeSparseFile(ctx, content, path), content.Close())
 		}
 		if err != nil {
-			return "", errors.Join(fmt.Errorf("unpack it: %w", err), os.RemoveAll(path+".new"), os.Remove(file))
+			return "", errors.Join(fmt.Errorf("unpack it: %w", err), os.Remove(file))
 		}
 		return path, os.Remove(file)
 	}
@@ -66,12 +68,11 @@ func unpack(ctx context.Context, file, dir, name string) (path string, err error
 }
 
 // writeSparseFile writes content to path atomically and durably, leaving holes for blocks of zeros.
-func writeSparseFile(ctx context.Context, content io.Reader, path string) (err error) {
-	file, err := os.OpenFile(path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, file.Close()) }()
+func writeSparseFile(ctx context.Context, content io.Reader, path string) error {
+	return durable.FileSystem{}.Replace(path, func(file *durable.File) error { return copySparsely(ctx, content, file.File) })
+}
+
+func copySparsely(ctx context.Context, content io.Reader, file *os.File) error {
 	out, err := newReserveWriter(file)
 	if err != nil {
 		return err
@@ -90,10 +91,7 @@ func writeSparseFile(ctx context.Context, content io.Reader, path string) (err e
 		}
 		size += int64(n)
 		if err == io.EOF { // any other error means truncated input
-			if err := errors.Join(file.Truncate(size), file.Sync()); err != nil {
-				return err
-			}
-			return os.Rename(path+".new", path)
+			return errors.Join(file.Truncate(size), file.Sync())
 		}
 		if err = errors.Join(err, ctx.Err()); err != nil {
 			return err

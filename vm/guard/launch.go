@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"vmctl/store/durable"
 	"vmctl/vm/tpmrelay"
 )
 
@@ -149,22 +150,9 @@ func decodeLaunch(path string, data []byte) (LaunchConfig, error) {
 // writeFileAtomic atomically replaces path with a file of mode 0600. The caller must be the only
 // writer: the temporary file has a fixed name, so the next call reuses what a killed writer left
 // behind. There is no fsync, because a guard's files are irrelevant after a reboot.
-func writeFileAtomic(path string, data []byte) (err error) {
-	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
+func writeFileAtomic(path string, data []byte) error {
+	return durable.FileSystem{}.Replace(path, func(file *durable.File) error {
+		_, err := file.Write(data)
 		return err
-	}
-	defer func() {
-		if err != nil {
-			_ = os.Remove(f.Name())
-		}
-	}()
-	_, err = f.Write(data)
-	if closeErr := f.Close(); err == nil {
-		err = closeErr
-	}
-	if err != nil {
-		return err
-	}
-	return os.Rename(f.Name(), path)
+	})
 }

@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/google/renameio/v2"
 	"golang.org/x/sys/unix"
 )
 
@@ -203,26 +204,16 @@ func readAccelCache(path string, s accelCacheKey) (AccelProbeResult, bool) {
 	return m.AccelProbeResult, true
 }
 
-// writeAccelCache atomically replaces the cache file. It needs no fsync, because a reboot
+// writeAccelCache atomically replaces the cache file. Its directory is not synced, because a reboot
 // invalidates the cache.
 func writeAccelCache(path string, m accelCacheEntry) error {
 	data, err := json.MarshalIndent(m, "", "  ")
 	if err != nil {
 		return fmt.Errorf("cache the KVM test result: %w", err)
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*")
+
+	err = renameio.WriteFile(path, data, 0o600, renameio.WithTempDir(filepath.Dir(path)))
 	if err != nil {
-		return fmt.Errorf("cache the KVM test result: %w", err)
-	}
-	_, err = f.Write(data)
-	if closeErr := f.Close(); err == nil {
-		err = closeErr
-	}
-	if err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
 		return fmt.Errorf("cache the KVM test result: %w", err)
 	}
 	return nil

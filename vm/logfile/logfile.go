@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+
+	"vmctl/store/durable"
 )
 
 // MaxSize is the size in bytes above which a guest's log is rotated.
@@ -30,29 +32,19 @@ func Rotate(path string, maxSize int64) error {
 	return nil
 }
 
-func copyTruncateLog(path string) (err error) {
+func copyTruncateLog(path string) error {
 	log, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
-	partial := RotatedPath(path) + ".partial"
-	older, err := os.OpenFile(partial, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+
+	// Rename before truncating, so that a crash in between duplicates lines rather than losing them.
+	err = durable.FileSystem{}.Replace(RotatedPath(path), func(older *durable.File) error {
+		_, err := io.Copy(older, log)
+		return err
+	})
 	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.Remove(partial))
-		}
-	}()
-	_, err = io.Copy(older, log)
-	if err = errors.Join(err, older.Close()); err != nil {
-		return err
-	}
-	// Rename before truncating, so that a crash in between duplicates lines rather than losing
-	// them.
-	if err := os.Rename(partial, RotatedPath(path)); err != nil {
 		return err
 	}
 	return log.Truncate(0)

@@ -6,6 +6,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"vmctl/store/durable"
 )
 
 // TestRotateLog checks that the rotated and the current log together hold the most recent lines in
@@ -45,7 +47,7 @@ func TestRotateLog(t *testing.T) {
 		t.Errorf("%v, %v", files, err)
 	}
 	// If the copy fails, the log is left unchanged.
-	if err := os.Mkdir(RotatedPath(path)+".partial", 0o700); err != nil {
+	if err := os.Mkdir(RotatedPath(path)+durable.TemporarySuffix, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := writer.Write(make([]byte, 300)); err != nil {

@@ -6,7 +6,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -87,16 +86,7 @@ func (k *stateKeeper) copyDurably(current *os.File) error {
 		return fmt.Errorf("%s has more than %d bytes", k.working, maxStateSize)
 	}
 
-	file, err := k.files.WriteAtomic(k.durable, func(file *durable.File) error {
-		if _, err := file.Write(state); err != nil {
-			return err
-		}
-		return file.Sync()
-	})
-	if err != nil {
-		return err
-	}
-	return errors.Join(file.Close(), k.files.SyncDir(filepath.Dir(k.durable)))
+	return k.files.WriteFile(k.durable, state)
 }
 
 func (k *stateKeeper) close() {

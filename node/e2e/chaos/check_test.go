@@ -338,7 +338,7 @@ func (c *chaos) checkFiles(h *lab.Host, isOwner bool) error {
 var optionalFiles = []string{
 	"s/guests/UUID/exit.json", "s/guests/UUID/serial.log", "s/guests/UUID/serial.boot", "s/guests/UUID/qemu.log", "s/guests/UUID/sequence",
 	"s/guests/UUID/ledger", "s/guests/UUID/activity.log", "r/g/UUID8/watch.sock",
-	"s/guests/UUID/exit.json.new",              // left by a guard killed while writing it; the next guard replaces it
+	"s/guests/UUID/exit.json.tmp",              // left by a guard killed while writing it; the next guard replaces it
 	"s/guests/UUID/guest.json",                 // written every few seconds, so the baseline may predate it
 	"r/g/UUID8/guard.sock.lock",                // a lock file is never removed, as another process may be waiting on it
 	"r/g/UUID8/disk-failover",                  // the time of the last failover for a disk, which keeps the guest from bouncing between hosts

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"syscall"
@@ -251,27 +250,11 @@ func (i *ReplicaStateFile) write() error {
 	}
 	raw, err := json.Marshal(i.rec)
 	if err == nil {
-		err = replaceFile(i.files, i.path, raw)
+		err = i.files.WriteFile(i.path, raw)
 	}
 	i.stale = err != nil // the file's state is unknown; MarkDirty rewrites it
 	if err != nil {
 		return fmt.Errorf("store the identity of a replica: %w", err)
 	}
 	return nil
-}
-
-func replaceFile(files durable.FileSystem, path string, content []byte) error {
-	file, err := files.WriteAtomic(path, func(file *durable.File) error {
-		if _, err := file.Write(content); err != nil {
-			return err
-		}
-		return file.Sync()
-	})
-	if err != nil {
-		return err
-	}
-	if err := file.Close(); err != nil {
-		return err
-	}
-	return files.SyncDir(filepath.Dir(path))
 }
