@@ -90,34 +90,13 @@ func usageErrorf(c *cli.Context, format string, args ...any) error {
 	return api.Errorf(api.Usage, c.Command.HelpName+": "+format, args...).WithHint("See `%s --help`.", c.Command.HelpName)
 }
 
-// renamedFlags maps the former names of flags to their current names. The former names keep
-// working, but are not declared as aliases, which would widen every line of the help.
-var renamedFlags = map[string]string{
-	"apart-from": "anti-affinity",
-	"for":        "duration",
-	"hot-set":    "activity-log",
-	"screen":     "vnc",
-	"settle":     "failback-delay",
-	"silence":    "hang-timeout",
-}
-
-// withCurrentFlagName rewrites arg if it uses the former name of one of flags.
-func withCurrentFlagName(flags []cli.Flag, arg string) string {
-	name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
-	if current, ok := renamedFlags[name]; ok && findFlag(flags, current) != nil {
-		return strings.Replace(arg, name, current, 1)
-	}
-	return arg
-}
-
 // completionFlag is the last argument that a shell passes to request completions.
 const completionFlag = "--generate-bash-completion"
 
 // reorderArgs rewrites a command line into the order that the parser requires, so that users can
 // put flags before or after the arguments. The result has the global flags first, then the command
 // and its flags, then the arguments. Everything after "--" is an argument. A repeated single-value
-// command flag is an error, because the intended value is ambiguous. Former flag names are replaced
-// with the current ones.
+// command flag is an error, because the intended value is ambiguous.
 func reorderArgs(app *cli.App, args []string) ([]string, error) {
 	if len(args) == 0 || args[len(args)-1] == completionFlag {
 		return args, nil
@@ -126,7 +105,6 @@ func reorderArgs(app *cli.App, args []string) ([]string, error) {
 	rest, commands := slices.Clone(args[1:]), app.Commands
 	for len(rest) > 0 && rest[0] != "--" {
 		if strings.HasPrefix(rest[0], "-") && len(rest[0]) > 1 {
-			rest[0] = withCurrentFlagName(s.command, rest[0])
 			if rest = s.consumeFlag(rest); rest == nil {
 				return s.incomplete, nil
 			}

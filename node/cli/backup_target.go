@@ -18,7 +18,7 @@ import (
 )
 
 func backupTargetCommand() *cli.Command {
-	command := commandGroup("target", "manage backup targets: directories and S3 buckets",
+	return commandGroup("target", "manage backup targets: directories and S3 buckets",
 		targetAddCommand("add", "add a directory or an S3 bucket as a backup target"),
 		&cli.Command{Name: "ls", Usage: "list backup targets with their status and schedules", Action: targetList},
 		targetRekeyCommand(),
@@ -27,8 +27,6 @@ func backupTargetCommand() *cli.Command {
 			Description: "You need the target's encryption key to add it again.",
 		},
 	)
-	command.Aliases = []string{"place"}
-	return command
 }
 
 // targetAddCommand returns the command that adds a backup target. It is registered both as `backup
@@ -99,7 +97,7 @@ func targetAdd(c *cli.Context) error {
 		options.LimitBytes, limitErr = currentLimit(c, options.Name)
 	}
 	target, err := backupClient(c).AddPlace(c.Context, options)
-	if err != nil && file != "" && options.Key == "" && isKeyRefused(err) {
+	if err != nil && file != "" && options.Key == "" && api.AsError(err).Cause == api.CauseWrongKey {
 		return api.AsError(err).WithHint("There is no file %s. Pass the file that holds this target's key with --key-file FILE.", file)
 	}
 	if err != nil {
@@ -171,8 +169,7 @@ func targetList(c *cli.Context) error {
 		fmt.Fprintln(w, "TARGET\tURL\tBACKUPS\tFREE\tSTATE")
 		for _, p := range list {
 			if p.Reason != "" {
-				state := strings.NewReplacer("the target is unavailable: ", "", "the place is away: ", "") // the latter comes from older agents
-				fmt.Fprintf(w, "%s\t%s\t-\t-\tUNREACHABLE: %s\n", p.Name, p.URL, state.Replace(p.Reason))
+				fmt.Fprintf(w, "%s\t%s\t-\t-\tUNREACHABLE: %s\n", p.Name, p.URL, strings.TrimPrefix(p.Reason, "the target is unavailable: "))
 				continue
 			}
 			state := "ready" + ifElse(p.Sealed, "", ", not encrypted") + ifElse(p.EarlierKey, ", with an earlier key", "")
@@ -200,9 +197,4 @@ func targetRemove(c *cli.Context) error {
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "backup target %s removed; its backups were not deleted, and its key is needed to use them\n", args[0])
 	})
-}
-
-// isKeyRefused also knows the message of releases up to 0.4.0, which send no cause.
-func isKeyRefused(err error) bool {
-	return api.AsError(err).Cause == api.CauseWrongKey || strings.Contains(err.Error(), "no key was given")
 }

@@ -64,17 +64,12 @@ func TestRetentionText(t *testing.T) {
 // TestMissingKeyFile checks that a missing key file, whose name may be mistyped, is reported as
 // missing and not only as a wrong key.
 func TestMissingKeyFile(t *testing.T) {
-	for _, message := range []string{
-		"wrong key: the repository is encrypted, and no key was given",
-		"wrong key: the repository is sealed, and no key was given", // from an older agent
-	} {
-		a := startFakeAgent(t, map[string]any{"error": map[string]string{"code": "usage", "message": message}})
-		a.status = 400
-		file := filepath.Join(t.TempDir(), "key")
-		code, _, stderr := run("", "backup", "target", "add", "nas", "dir:/mnt/nas", "--key-file", file)
-		if code != 2 || !strings.Contains(stderr, "There is no file "+file) {
-			t.Errorf("%s: exit code %d, %s", message, code, stderr)
-		}
+	a := startFakeAgent(t, map[string]any{"error": api.Errorf(api.Usage, "wrong key").WithCause(api.CauseWrongKey)})
+	a.status = 400
+	file := filepath.Join(t.TempDir(), "key")
+	code, _, stderr := run("", "backup", "target", "add", "nas", "dir:/mnt/nas", "--key-file", file)
+	if code != 2 || !strings.Contains(stderr, "There is no file "+file) {
+		t.Errorf("exit code %d, %s", code, stderr)
 	}
 }
 
@@ -99,13 +94,10 @@ func TestReadOnlyTarget(t *testing.T) {
 	}
 }
 
-// TestUnreachableTarget checks that the list does not repeat the state in the reason, whether the
-// agent is of this version or an older one.
+// TestUnreachableTarget checks that the list does not repeat the state in the reason.
 func TestUnreachableTarget(t *testing.T) {
-	for _, prefix := range []string{repository.ErrUnreachable.Error(), "the place is away"} {
-		startFakeAgent(t, []api.BackupTarget{{Name: "nas", URL: "dir:/mnt/nas", Reason: prefix + ": not mounted"}})
-		if _, out, stderr := run("", "backup", "target", "ls"); !strings.Contains(out, "UNREACHABLE: not mounted\n") {
-			t.Errorf("%s: %s%s", prefix, out, stderr)
-		}
+	startFakeAgent(t, []api.BackupTarget{{Name: "nas", URL: "dir:/mnt/nas", Reason: repository.ErrUnreachable.Error() + ": not mounted"}})
+	if _, out, stderr := run("", "backup", "target", "ls"); !strings.Contains(out, "UNREACHABLE: not mounted\n") {
+		t.Errorf("%s%s", out, stderr)
 	}
 }

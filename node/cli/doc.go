@@ -11,7 +11,8 @@
 //   - Flags may appear before, between or after the arguments; see reorderArgs.
 //   - Each command group has its own file, and a large group has one for each subject.
 //   - A new command needs an entry in examples.go, and may need one in help_groups.go and new_name.go.
-//   - A released name keeps working after a rename: see Command.Aliases, renamedFlags and parseRole.
+//   - A command or flag has one name, apart from short flags and commandAliases. What the latest release
+//     teaches keeps working.
 //   - docs/reference/cli.md is generated from the command tree by `go test -update`.
 //
 // # S3 settings

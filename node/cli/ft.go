@@ -12,7 +12,7 @@ import (
 
 func ftCommand() *cli.Command {
 	return commandGroup("ft", "measure the overhead of fault tolerance for a guest", &cli.Command{
-		Name: "measure", Aliases: []string{"try"}, Usage: "enable output buffering for a guest temporarily, and measure the overhead", ArgsUsage: "VM",
+		Name: "measure", Usage: "enable output buffering for a guest temporarily, and measure the overhead", ArgsUsage: "VM",
 		Description: "The guest needs protection level resume, with or without --durable. It keeps running, but its\n" +
 			"network latency is higher during the measurement. Its settings do not change.\n" +
 			"\n" +

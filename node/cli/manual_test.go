@@ -140,7 +140,7 @@ func (q quotedCommand) withSampleValues(app *cli.App) []string {
 			commands = command.Subcommands
 		}
 
-		flag := findFlag(flags, withCurrentFlagName(flags, arg))
+		flag := findFlag(flags, arg)
 		if !strings.HasPrefix(arg, "-") || flag == nil || flagLength(flag, arg) == 1 {
 			continue
 		}

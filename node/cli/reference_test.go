@@ -18,7 +18,7 @@ const referenceHead = `# Command-line reference
 <!-- Generated from the command tree. Do not edit; run: go test ./node/cli -run TestReference -update -->
 
 This page lists every command with its flags. Each command prints the same text with ` + "`--help`" + `.
-Flags can come before, between or after the arguments. Former names keep working.
+Flags can come before, between or after the arguments.
 ` + "`list` works for `ls`, `restart` for `reboot`, and `rm`, `remove` and `delete` for each other.\n" +
 	"A new name that reads like a command needs `--` before it, as in `vmctl console token -- list`." + `
 A group of flags that several commands share is described at the first of them.
@@ -44,11 +44,6 @@ func TestReference(t *testing.T) {
 func writeCommand(w io.Writer, parent string, command *cli.Command, described describedFlags) {
 	name, flags, subcommands := parent+" "+command.Name, command.VisibleFlags(), command.VisibleCommands()
 	fmt.Fprintf(w, "\n%s %s\n\n%s.\n", ifElse(parent == "vmctl", "##", "###"), name, strings.ToUpper(command.Usage[:1])+command.Usage[1:])
-	for _, alias := range command.Aliases {
-		if !slices.Contains(commandAliases[command.Name], alias) {
-			fmt.Fprintf(w, "Former name: `%s %s`.\n", parent, alias)
-		}
-	}
 	if len(subcommands) == 0 || len(flags) > 0 {
 		synopsis := strings.TrimSpace(name + ifElse(len(flags) > 0, " [FLAGS] ", " ") + command.ArgsUsage)
 		text := strings.TrimSpace(synopsis + "\n\n" + command.Description)
@@ -135,11 +130,6 @@ func writeFlagTable(w io.Writer, flags []cli.Flag) {
 		// names twice: "--to X [ --to X ]".
 		names, description, _ := strings.Cut(strings.ReplaceAll(flag.String(), "|", `\|`), "\t")
 		names, _, repeatable := strings.Cut(names, " [ ")
-		for former, current := range renamedFlags {
-			if current == flag.Names()[0] {
-				description += "; former name: `--" + former + "`"
-			}
-		}
 		fmt.Fprintf(w, "| `%s`%s | %s |\n", names, ifElse(repeatable, " ...", ""), strings.ReplaceAll(description, "$", `\$`))
 	}
 }

@@ -29,15 +29,8 @@ func TestReleasedCommands(t *testing.T) {
 func describeCommand(path string, flags []cli.Flag, commands []*cli.Command) []string {
 	lines := []string{path}
 	for _, flag := range flags {
-		names := flag.Names()
-		for former, current := range renamedFlags {
-			if current == names[0] {
-				names = append(names, former)
-			}
-		}
-
 		details := flag.(cli.DocGenerationFlag)
-		for _, name := range names {
+		for _, name := range flag.Names() {
 			lines = append(lines, path+" --"+name+ifElse(details.TakesValue(), " VALUE", ""))
 		}
 		for _, variable := range details.GetEnvVars() {

@@ -237,14 +237,14 @@ func warnOfLabelLists(c *cli.Context) {
 	}
 }
 
-// selectsAllNodes reads --nodes. "both" and "here" are the former names of its values.
+// selectsAllNodes reads --nodes.
 func selectsAllNodes(c *cli.Context, byDefault bool) (bool, error) {
 	switch nodes := c.String("nodes"); nodes {
 	case "":
 		return byDefault, nil
-	case "all", "both":
+	case "all":
 		return true, nil
-	case "local", "here":
+	case "local":
 		return false, nil
 	default:
 		return false, usageErrorf(c, "--nodes %s: use all or local", nodes)

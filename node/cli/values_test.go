@@ -14,20 +14,19 @@ import (
 
 func TestTypedValuesAreSentCanonically(t *testing.T) {
 	for typed, canonical := range map[string]string{
-		"vm|set|web\r|--after|db, dns":                   "vm|set|web|--after|db|--after|dns",
-		"vm|set|web|--anti-affinity|db|--apart-from=dns": "vm|set|web|--anti-affinity|db,dns",
-		"vm|set|web|--dns=10.0.0.1,10.0.0.2\n":           "vm|set|web|--dns|10.0.0.1|--dns|10.0.0.2",
-		"vm|set|web|--ip|10.0.0.5/24, fd00::5/64":        "vm|set|web|--ip|10.0.0.5/24,fd00::5/64",
-		"vm|set|web|--memory|64Mi|--io-write|50M/s":      "vm|set|web|--memory|64MiB|--io-write|50MiB",
-		"vm|set|web|--net-rate|8 Mbit/s|--home| a ":      "vm|set|web|--net-rate|1000000|--home|a",
-		"vm|set|web|--nic|bridge=br0, tag=20":            "vm|set|web|--nic|bridge=br0,vlan=20",
-		"vm|set|web|--nic|mac=00-15-5D-01-02-03":         "vm|set|web|--nic|mac=00:15:5d:01:02:03",
-		"vm|create|web|--device|a,required,b|--disk|1Gi": "vm|create|web|--device|a,required|--device|b|--disk|1GiB",
-		"snapshot|create|web|--expire|2w":                "snapshot|create|web|--expire|14d",
-		"import|/a.ova|--map|VM Network=br0, DMZ=br1":    "import|/a.ova|--map|VM Network=br0|--map|DMZ=br1",
-		"cluster|join| a:1|--token|abc\r\n def":          "cluster|join|a:1|--token|abcdef",
-		"device|add|p|--on|a=usb:1:2,serial=7, b=none":   "device|add|p|--on|a=usb:1:2,serial=7|--on|b=none",
-		"events|--nodes|all":                             "events|--nodes|both",
+		"vm|set|web\r|--after|db, dns":                      "vm|set|web|--after|db|--after|dns",
+		"vm|set|web|--anti-affinity|db|--anti-affinity=dns": "vm|set|web|--anti-affinity|db,dns",
+		"vm|set|web|--dns=10.0.0.1,10.0.0.2\n":              "vm|set|web|--dns|10.0.0.1|--dns|10.0.0.2",
+		"vm|set|web|--ip|10.0.0.5/24, fd00::5/64":           "vm|set|web|--ip|10.0.0.5/24,fd00::5/64",
+		"vm|set|web|--memory|64Mi|--io-write|50M/s":         "vm|set|web|--memory|64MiB|--io-write|50MiB",
+		"vm|set|web|--net-rate|8 Mbit/s|--home| a ":         "vm|set|web|--net-rate|1000000|--home|a",
+		"vm|set|web|--nic|bridge=br0, tag=20":               "vm|set|web|--nic|bridge=br0,vlan=20",
+		"vm|set|web|--nic|mac=00-15-5D-01-02-03":            "vm|set|web|--nic|mac=00:15:5d:01:02:03",
+		"vm|create|web|--device|a,required,b|--disk|1Gi":    "vm|create|web|--device|a,required|--device|b|--disk|1GiB",
+		"snapshot|create|web|--expire|2w":                   "snapshot|create|web|--expire|14d",
+		"import|/a.ova|--map|VM Network=br0, DMZ=br1":       "import|/a.ova|--map|VM Network=br0|--map|DMZ=br1",
+		"cluster|join| a:1|--token|abc\r\n def":             "cluster|join|a:1|--token|abcdef",
+		"device|add|p|--on|a=usb:1:2,serial=7, b=none":      "device|add|p|--on|a=usb:1:2,serial=7|--on|b=none",
 	} {
 		var requests []string
 		for _, line := range []string{typed, canonical} {

@@ -14,7 +14,7 @@ import (
 
 func vmDivergedCommand() *cli.Command {
 	return &cli.Command{
-		Name: "diverged", Aliases: []string{"kept"}, ArgsUsage: "NAME",
+		Name: "diverged", ArgsUsage: "NAME",
 		Usage: "list, export or remove the diverged disks that a former owner kept after a failover",
 		Description: "When a failed host returns after a failover, it keeps the guest's disks as it last wrote them.\n" +
 			"These diverged disks may contain writes that the new owner never received. If the REPLICA column\n" +

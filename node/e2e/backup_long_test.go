@@ -29,7 +29,7 @@ func TestScheduledBackupWithUnreachableTarget(t *testing.T) {
 	b.must(err)
 	target := filepath.Join(t.TempDir(), "usb")
 	b.must(os.Mkdir(target, 0o700))
-	_, err = b.A.RunVmctl(t.Context(), "backup", "place", "add", "usb", "dir:"+target)
+	_, err = b.A.RunVmctl(t.Context(), "backup", "target", "add", "usb", "dir:"+target)
 	b.must(err)
 	first, _ := b.runBackup(b.A, "--quiesce")
 	if !first.Quiesced {
@@ -83,7 +83,7 @@ func TestScheduledBackupWithUnreachableTarget(t *testing.T) {
 func TestScheduledBackupAfterFailover(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
 	target := t.TempDir()
-	_, err := b.A.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
+	_, err := b.A.RunVmctl(t.Context(), "backup", "target", "add", "nas", "dir:"+target)
 	b.must(err)
 	b.runBackup(b.A)
 	at := time.Now().Add(100 * time.Second).Truncate(time.Minute)
@@ -132,7 +132,7 @@ func TestBackupOfTheReplica(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
 	target := filepath.Join(t.TempDir(), "nas")
 	b.must(os.Mkdir(target, 0o700))
-	_, err := b.A.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
+	_, err := b.A.RunVmctl(t.Context(), "backup", "target", "add", "nas", "dir:"+target)
 	b.must(err)
 	b.waitForTargets(b.B, 1)
 	b.webhook.Reset()
@@ -204,7 +204,7 @@ func (b *testbed) addOwnerOnlyTarget() {
 	b.t.Cleanup(func() { _ = server.Close() })
 	credentials := filepath.Join(b.t.TempDir(), "s3")
 	b.must(os.WriteFile(credentials, []byte("AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\n"), 0o600))
-	_, err := b.A.RunVmctl(b.t.Context(), "backup", "place", "add", "cloud", "s3:http://"+listener.Addr().String()+"/site/x", "--credentials", credentials)
+	_, err := b.A.RunVmctl(b.t.Context(), "backup", "target", "add", "cloud", "s3:http://"+listener.Addr().String()+"/site/x", "--credentials", credentials)
 	b.must(err)
 	b.waitForTargets(b.B, 2)
 }
@@ -213,7 +213,7 @@ func (b *testbed) addOwnerOnlyTarget() {
 // must fail over as usual, and a new backup must succeed.
 func TestOwnerDiesInABackup(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
-	_, err := b.A.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+t.TempDir())
+	_, err := b.A.RunVmctl(t.Context(), "backup", "target", "add", "nas", "dir:"+t.TempDir())
 	b.must(err)
 	b.waitForTargets(b.B, 1)
 	result := make(chan error, 1)
@@ -242,7 +242,7 @@ func TestOwnerDiesInABackup(t *testing.T) {
 // Memory and disks must match the time of each backup.
 func TestReplicaBackupsAtRandom(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
-	_, err := b.A.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+t.TempDir())
+	_, err := b.A.RunVmctl(t.Context(), "backup", "target", "add", "nas", "dir:"+t.TempDir())
 	b.must(err)
 	b.waitForTargets(b.B, 1)
 	type backupRecord struct {
@@ -285,7 +285,7 @@ func TestReplicaBackupsAtRandom(t *testing.T) {
 // remove the temporary guest, but not a user's guest with a similar name.
 func TestOnlyRestoreTestGuestsAreRemoved(t *testing.T) {
 	b := newTestbed(t, "--protection", "none")
-	_, err := b.A.RunVmctl(t.Context(), "backup", "place", "add", "usb", "dir:"+t.TempDir(), "--key-file", filepath.Join(t.TempDir(), "key"))
+	_, err := b.A.RunVmctl(t.Context(), "backup", "target", "add", "usb", "dir:"+t.TempDir(), "--key-file", filepath.Join(t.TempDir(), "key"))
 	b.must(err)
 	b.runBackup(b.A)
 	const userGuest = "backup-test-database"

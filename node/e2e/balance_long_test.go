@@ -56,7 +56,7 @@ func TestBalance(t *testing.T) {
 		b.must(errors.Join(lab.FakeHostLoad(ctx, b.A, onA), lab.FakeHostLoad(ctx, b.B, onB)))
 	}
 	b.cli(b.B, "vm create dns2 --memory 16M")
-	b.cli(b.A, "vm create dns1 --memory 16M --apart-from dns2 --start")
+	b.cli(b.A, "vm create dns1 --memory 16M --anti-affinity dns2 --start")
 	b.cli(b.A, "vm create fixed --memory 16M --pinned --start")
 	fakeLoad(0.15, 0.05)
 	b.waitForAdvice(b.A, "", "both hosts are below")

@@ -73,7 +73,7 @@ func (b *testbed) panicAndExpectReboot(on *lab.Host) {
 // second crash the guest must reboot.
 func TestCrashRestoresSnapshot(t *testing.T) {
 	cmdline := lab.GuestKernelCmdline() + " guest.agent=1 panic=0 module_blacklist=pvpanic_pci"
-	b := newTestbed(t, "--protection", "none", "--on-crash", "snapshot", "--silence", "10", "--append", cmdline, "--initrd", files.GuestAgentInitrd)
+	b := newTestbed(t, "--protection", "none", "--on-crash", "snapshot", "--hang-timeout", "10", "--append", cmdline, "--initrd", files.GuestAgentInitrd)
 	_, err := b.A.WaitForGuestState(t.Context(), 20*time.Second, guestAgentResponds)
 	b.must(err)
 	taken, counter := b.takeSnapshot(b.A, "good")

@@ -62,7 +62,7 @@ func TestScreenFromThePeer(t *testing.T) {
 		}
 		return lab.GuestInState("running")(v)
 	}))
-	viewer := exec.CommandContext(t.Context(), binary, "--socket", s.lab.B.APISocket(), "vm", "console", "kiosk", "--screen")
+	viewer := exec.CommandContext(t.Context(), binary, "--socket", s.lab.B.APISocket(), "vm", "console", "kiosk", "--vnc")
 	in, err := viewer.StdinPipe()
 	s.must(err)
 	out, err := viewer.StdoutPipe()

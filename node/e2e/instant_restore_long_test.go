@@ -101,7 +101,7 @@ func backUpLargeGuest(t *testing.T, diskSize string) (_ *testbed, image, target 
 	b := newTestbed(t, "--protection", "resume", "--disk", diskSize+",image="+image+",format=qcow2")
 	target = filepath.Join(t.TempDir(), "nas")
 	b.must(os.Mkdir(target, 0o700))
-	_, err = b.A.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+target)
+	_, err = b.A.RunVmctl(t.Context(), "backup", "target", "add", "nas", "dir:"+target)
 	b.must(err)
 	b.waitForSteps(20)
 	b.runBackup(b.A, "--no-memory")
@@ -227,7 +227,7 @@ func (b *testbed) addS3Target() {
 	})
 	credentials := filepath.Join(dir, "credentials")
 	b.must(os.WriteFile(credentials, fmt.Appendf(nil, "AWS_ACCESS_KEY_ID=%s\nAWS_SECRET_ACCESS_KEY=%s\n", s3test.AccessKey, s3test.SecretKey), 0o600))
-	_, err = b.A.RunVmctl(b.t.Context(), "backup", "place", "add", "cloud", "s3:"+server.URL+"/"+s3test.Bucket+"/site", "--credentials", credentials)
+	_, err = b.A.RunVmctl(b.t.Context(), "backup", "target", "add", "cloud", "s3:"+server.URL+"/"+s3test.Bucket+"/site", "--credentials", credentials)
 	b.must(err)
 }
 

@@ -228,7 +228,7 @@ func TestRejoin(t *testing.T) {
 		t.Errorf("kept: %+v", diverged)
 	}
 	exported := t.TempDir()
-	_, err = b.A.RunVmctl(t.Context(), "vm", "kept", lab.GuestName, "--export", fmt.Sprint(diverged.Epoch), "--to", exported)
+	_, err = b.A.RunVmctl(t.Context(), "vm", "diverged", lab.GuestName, "--export", fmt.Sprint(diverged.Epoch), "--to", exported)
 	b.must(err)
 	report, err := testguest.VerifyDisk(t.Context(), filepath.Join(exported, fmt.Sprintf("%s-disk0-epoch-%d.raw", lab.GuestName, diverged.Epoch)))
 	b.must(err)
@@ -242,7 +242,7 @@ func TestRejoin(t *testing.T) {
 	if counter < runPeriod.FirstStep {
 		t.Errorf("the diverged disk has records only up to counter %d: a's unreplicated writes from %d on are lost", counter, runPeriod.FirstStep)
 	}
-	out, err := b.B.RunVmctl(t.Context(), "vm", "kept", lab.GuestName, "--rm", fmt.Sprint(diverged.Epoch))
+	out, err := b.B.RunVmctl(t.Context(), "vm", "diverged", lab.GuestName, "--rm", fmt.Sprint(diverged.Epoch))
 	b.must(err)
 	if _, err := os.Stat(diverged.Path); !os.IsNotExist(err) {
 		t.Errorf("%s: %v", out, err)

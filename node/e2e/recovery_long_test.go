@@ -22,9 +22,9 @@ func TestRecoveryOrderAndFailback(t *testing.T) {
 	b.must(err)
 	_, err = b.A.CreateIdleGuest(ctx, "db", files, "--protection", "resume")
 	b.must(err)
-	_, err = b.A.RunVmctl(ctx, "vm", "set", lab.GuestName, "--after", "db", "--home", b.A.Name, "--failback", "when-synced", "--settle", "2")
+	_, err = b.A.RunVmctl(ctx, "vm", "set", lab.GuestName, "--after", "db", "--home", b.A.Name, "--failback", "when-synced", "--failback-delay", "2")
 	b.must(err)
-	b.onReset("vm", "set", lab.GuestName, "--after", "", "--failback", "never", "--settle", "30")
+	b.onReset("vm", "set", lab.GuestName, "--after", "", "--failback", "never", "--failback-delay", "30")
 	for _, name := range []string{"batch", "db", lab.GuestName} {
 		b.must(lab.Eventually(ctx, time.Minute, func() error {
 			v, err := b.A.API().VM(ctx, name)

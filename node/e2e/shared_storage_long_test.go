@@ -138,7 +138,7 @@ func (s *sharedSite) exerciseDisks(list func() string) {
 		"snapshot create till one",
 		"vm disk resize till disk0 +8M",
 		"vm disk add till 8M",
-		"backup place add nas dir:" + s.t.TempDir() + " --key-file " + filepath.Join(s.Dir, "key"),
+		"backup target add nas dir:" + s.t.TempDir() + " --key-file " + filepath.Join(s.Dir, "key"),
 		"backup run till",
 		"snapshot restore till one",
 		"vm wait till --state synced",

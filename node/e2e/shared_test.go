@@ -139,7 +139,7 @@ func (b *testbed) waitForAgreement(ctx context.Context) (v api.VM, err error) {
 // removeDivergedDisks removes the diverged disks that former owners have retained.
 func (b *testbed) removeDivergedDisks(ctx context.Context, diverged []api.DivergedDisks) (failed error) {
 	for _, k := range diverged {
-		_, err := b.A.RunVmctl(ctx, "vm", "kept", lab.GuestName, "--rm", strconv.FormatUint(k.Epoch, 10))
+		_, err := b.A.RunVmctl(ctx, "vm", "diverged", lab.GuestName, "--rm", strconv.FormatUint(k.Epoch, 10))
 		failed = errors.Join(failed, err)
 	}
 	return failed

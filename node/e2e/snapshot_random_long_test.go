@@ -137,7 +137,7 @@ func TestSnapshotsAgainstAModel(t *testing.T) {
 	prepare := func(l *lab.Lab) error { return l.A.MountStateTmpfs(2 << 30) }
 	b := disposableTestbed(t, &labKind{prepare: prepare, flags: []string{"--protection", "none", "--disk", "16M"}})
 	m := &snapshotModel{testbed: b, random: rand.New(rand.NewPCG(seed, 0)), snapshots: map[string]hashes{}, backups: map[string]hashes{}}
-	m.vmctl("backup", "place", "add", "nas", "dir:"+t.TempDir(), "--key-file", filepath.Join(t.TempDir(), "key"))
+	m.vmctl("backup", "target", "add", "nas", "dir:"+t.TempDir(), "--key-file", filepath.Join(t.TempDir(), "key"))
 	m.vmctl("vm", "pause", lab.GuestName)
 	m.createSnapshot()
 	m.backUp()

@@ -95,7 +95,7 @@ func TestSnapshots(t *testing.T) {
 func TestBackupOutlivesBothHosts(t *testing.T) {
 	b := newTestbed(t, "--protection", "resume")
 	target, key := t.TempDir(), filepath.Join(t.TempDir(), "key")
-	add := []string{"backup", "place", "add", "nas", "dir:" + target, "--key-file", key}
+	add := []string{"backup", "target", "add", "nas", "dir:" + target, "--key-file", key}
 	out, err := b.A.RunVmctl(t.Context(), add...)
 	b.must(err)
 	secret, err := os.ReadFile(key)
@@ -121,7 +121,7 @@ func TestBackupOutlivesBothHosts(t *testing.T) {
 	b.must(os.RemoveAll(b.B.StateDir()))
 	b.must(b.B.PowerOn(t.Context()))
 	b.recorder.ExpectSnapshotRestore()
-	if _, err := b.B.RunVmctl(t.Context(), "backup", "place", "add", "nas", "dir:"+target); err == nil || !strings.Contains(err.Error(), "no key was given") {
+	if _, err := b.B.RunVmctl(t.Context(), "backup", "target", "add", "nas", "dir:"+target); err == nil || !strings.Contains(err.Error(), "no key was given") {
 		t.Errorf("adding the target without its key: got %v, want a refusal", err)
 	}
 	_, err = b.B.RunVmctl(t.Context(), add...)

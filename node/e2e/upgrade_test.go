@@ -46,7 +46,7 @@ func releasedTestbed(t *testing.T) *testbed {
 func TestRepositoriesOfTheRelease(t *testing.T) {
 	b := releasedTestbed(t)
 	dir := t.TempDir()
-	b.cli(b.A, "backup place add nas dir:"+t.TempDir()+" --key-file "+dir+"/key")
+	b.cli(b.A, "backup target add nas dir:"+t.TempDir()+" --key-file "+dir+"/key")
 	snapshot, counter := b.takeSnapshot(b.A, "before")
 	b.runBackup(b.A)
 	b.cli(b.A, "export "+lab.GuestName+" "+dir+"/guest.vmctl")

@@ -50,13 +50,13 @@ func TestAuditAndS3WithTheLatestRelease(t *testing.T) {
 		}},
 		{"a bucket with a session token and its own CA", func(s *site) string {
 			s.setAWSEnv("AWS_SESSION_TOKEN=the-token")
-			return expectSuccess("backup", "place", "add", "cloud", target, "--ca-file", ca)(s) +
+			return expectSuccess("backup", "target", "add", "cloud", target, "--ca-file", ca)(s) +
 				expectSuccess("backup", "run", "here")(s)
 		}},
 		{"the bucket after the upgrade", func(s *site) string {
 			s.restartAgent(s.B, func() { s.B.SetAgentBinary(currentBinary) })
 			return s.eventually(time.Minute, func() string {
-				if out, _ := s.vmctl(s.B, "backup", "place", "ls"); !strings.Contains(out, "ready") {
+				if out, _ := s.vmctl(s.B, "backup", "target", "ls"); !strings.Contains(out, "ready") {
 					return out
 				}
 				return ""

@@ -26,7 +26,7 @@ import (
 // expectEvent returns "" if a single event on h contains all of the substrings, and a description
 // of the problem otherwise.
 func (s *site) expectEvent(h *lab.Host, guest string, substrings ...string) string {
-	out, _ := s.vmctl(h, "events", "--nodes", "here", "--vm", guest)
+	out, _ := s.vmctl(h, "events", "--nodes", "local", "--vm", guest)
 	for line := range strings.Lines(out) {
 		if !slices.ContainsFunc(substrings, func(substring string) bool { return !strings.Contains(line, substring) }) {
 			return ""
@@ -146,7 +146,7 @@ func TestAuditTrail(t *testing.T) {
 			}
 			return s.expectEvent(s.A, "there", "request-refused", "monitor", "/kill", "role operator")
 		}},
-		{"the password of a bucket's URL is echoed", expectSecretRedacted("backup", "place", "add", "cloud", "s3:https://id:hunter/2@127.0.0.1:1/bucket")},
+		{"the password of a bucket's URL is echoed", expectSecretRedacted("backup", "target", "add", "cloud", "s3:https://id:hunter/2@127.0.0.1:1/bucket")},
 		{"the password of an image's URL is echoed", expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "https://anna:hunter/2@127.0.0.1:1/a.img")},
 		{"the signature of an image's URL is echoed", expectSecretRedacted("vm", "create", "new", "--memory", "32M", "--image", "ftp://127.0.0.1:1/a.img?signature=hunter2")},
 		{"the password of a machine's URL is echoed", expectSecretRedacted("import", "ssh://root:hunter2@127.0.0.1:1/path")},

@@ -45,7 +45,7 @@ func (s *site) addBackupTarget(h *lab.Host, name, keyFile string) string {
 	s.t.Helper()
 	dir := filepath.Join(s.dir, name)
 	s.must(os.MkdirAll(dir, 0o700))
-	s.mustVmctl(h, "backup", "place", "add", name, "dir:"+dir, "--key-file", filepath.Join(s.dir, keyFile))
+	s.mustVmctl(h, "backup", "target", "add", name, "dir:"+dir, "--key-file", filepath.Join(s.dir, keyFile))
 	return dir
 }
 
@@ -126,7 +126,7 @@ func TestBackupRepository(t *testing.T) {
 		{"its own cluster misses an older record", func(s *site) string { return s.expectMissingRecordDetected(s.A, "nas", records[1]) }},
 		{"the schedule is lost with a restore", func(s *site) string {
 			s.restoreAndReadLabel(s.B)
-			if out := s.mustVmctl(s.B, "backup", "place", "ls"); !strings.Contains(out, "yearly") || !strings.Contains(out, "7 last") {
+			if out := s.mustVmctl(s.B, "backup", "target", "ls"); !strings.Contains(out, "yearly") || !strings.Contains(out, "7 last") {
 				return "no schedule: " + out
 			}
 			return ""
@@ -212,7 +212,7 @@ func TestBackupsOfRelease(t *testing.T) {
 	}, []fault{
 		{name: "a record is missing in a copy without a catalog", reproduce: func(s *site) string {
 			s.addBackupTarget(s.A, "copy", "key")
-			defer s.mustVmctl(s.A, "backup", "place", "rm", "copy")
+			defer s.mustVmctl(s.A, "backup", "target", "rm", "copy")
 			for _, record := range s.repositoryFiles("copy", "snapshots/*") {
 				if problem := s.expectMissingRecordDetected(s.A, "copy", record); problem != "" {
 					return problem
@@ -320,24 +320,24 @@ func TestS3Access(t *testing.T) {
 		{"a session token is dropped", func(s *site) string {
 			target, _ := s.serveStrictS3(false, "the-token")
 			s.setAWSEnv("AWS_SESSION_TOKEN=the-token")
-			return expectSuccess("backup", "place", "add", "token", target)(s)
+			return expectSuccess("backup", "target", "add", "token", target)(s)
 		}},
 		{"a private CA is not trusted", func(s *site) string {
 			target, ca := s.serveStrictS3(true)
 			s.setAWSEnv("AWS_CA_BUNDLE=" + ca)
-			return expectSuccess("backup", "place", "add", "ca", target)(s)
+			return expectSuccess("backup", "target", "add", "ca", target)(s)
 		}},
 		{"AWS_REGION is not the bucket's", func(s *site) string {
 			target, _ := s.serveStrictS3(false, "eu-west-3/s3/")
 			s.setAWSEnv("AWS_REGION=us-west-1")
-			return expectSuccess("backup", "place", "add", "region", target)(s)
+			return expectSuccess("backup", "target", "add", "region", target)(s)
 		}},
 		{"the last profile wins", func(s *site) string {
 			target, _ := s.serveStrictS3(false, "Credential=SITE")
 			s.setAWSEnv("AWS_PROFILE=site")
 			file := s.writeFile("credentials", "[site]\naws_access_key_id = SITE\naws_secret_access_key = a\n"+
 				"[last]\naws_access_key_id = LAST\naws_secret_access_key = b\n")
-			return expectSuccess("backup", "place", "add", "profile", target, "--credentials", file)(s)
+			return expectSuccess("backup", "target", "add", "profile", target, "--credentials", file)(s)
 		}},
 	})
 }

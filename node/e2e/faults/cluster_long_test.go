@@ -285,7 +285,7 @@ func TestFailovers(t *testing.T) {
 				s.awaitProtected(other, "there")
 			}
 			return s.eventually(defaultTimeout, func() string {
-				out, _ := s.vmctl(s.A, "vm", "kept", "there")
+				out, _ := s.vmctl(s.A, "vm", "diverged", "there")
 				if copies := strings.Count(out, "kept-epoch-"); copies > 2 {
 					return fmt.Sprintf("%d copies: %s", copies, out)
 				}

@@ -309,7 +309,7 @@ func TestRandomCrashes(t *testing.T) {
 	}
 	setUp := func(s *site) { formWithLongLeases(s); s.useNewerQEMU(s.B) }
 	runFaults(t, setUp, []fault{{name: "the copies are equal", reproduce: func(s *site) string {
-		u := startWritingGuest(s, "db", dataBytes/2, "--hot-set", "64M", "--resync-rate", "40M")
+		u := startWritingGuest(s, "db", dataBytes/2, "--activity-log", "64M", "--resync-rate", "40M")
 		random := rand.New(rand.NewPCG(*crashSeed, 28))
 		// These sleeps randomize the moment of a fault; no assertion depends on them.
 		wait := func(limit time.Duration) { time.Sleep(time.Duration(random.Int64N(int64(limit)))) }

@@ -105,12 +105,12 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 			u, target := withUserDisk(s, "instant", "raw"), filepath.Join(s.dir, "share")
 			s.must(os.Mkdir(target, 0o700))
 			u.writePattern(s.A, 1)
-			u.mustRun(s.A, "backup", "place", "add", "share", "dir:"+target, "--key-file", filepath.Join(s.dir, "share-key"))
+			u.mustRun(s.A, "backup", "target", "add", "share", "dir:"+target, "--key-file", filepath.Join(s.dir, "share-key"))
 			u.mustRun(s.A, "backup", "run", u.guest)
 			u.writePattern(s.A, 2)
 			u.mustRun(s.A, "vm", "rm", u.guest)
 			out := u.mustRun(s.A, "backup", "restore", u.guest, "--instant")
-			defer u.mustRun(s.A, "backup", "place", "rm", "share")
+			defer u.mustRun(s.A, "backup", "target", "rm", "share")
 			defer u.mustRun(s.A, "vm", "rm", u.guest, "--force")
 			if !strings.Contains(out, u.path+" is not touched") {
 				return "no warning: " + out
@@ -121,7 +121,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 			u, target := withUserDisk(s, "saved", "raw"), filepath.Join(s.dir, "backups")
 			s.must(os.Mkdir(target, 0o700))
 			u.writePattern(s.A, 1)
-			u.mustRun(s.A, "backup", "place", "add", "usb", "dir:"+target, "--key-file", filepath.Join(s.dir, "key"))
+			u.mustRun(s.A, "backup", "target", "add", "usb", "dir:"+target, "--key-file", filepath.Join(s.dir, "key"))
 			u.mustRun(s.A, "backup", "run", u.guest)
 			u.writePattern(s.A, 2)
 			u.mustRun(s.A, "backup", "restore", u.guest)
@@ -170,7 +170,7 @@ func TestDiskStaysInPlaceLong(t *testing.T) {
 				s.awaitProtected(s.B, u.guest)
 				diverged := filepath.Join(s.A.StateDir(), "guests", u.show(s.A).UUID, "kept-epoch-1", "disk0.moved."+u.format)
 				if u.format == "raw" {
-					u.mustRun(s.A, "vm", "kept", u.guest, "--export", "1", "--to", s.dir)
+					u.mustRun(s.A, "vm", "diverged", u.guest, "--export", "1", "--to", s.dir)
 					diverged = filepath.Join(s.dir, u.guest+"-disk0-epoch-1.raw")
 				}
 				u.mustRun(s.B, "migrate", u.guest)

@@ -272,7 +272,7 @@ func TestConflictingPaths(t *testing.T) {
 		s.shellInDir("ln -s " + disksDir + "/b link; cd " + disksDir + "; truncate -s 1M a b; mkdir backups")
 	}, []fault{
 		{"an export into a guest's directory", run(deletes, "export old INSIDE/old.vmctl")},
-		{"backups in a guest's directory", run(deletes, "backup place add in dir:INSIDE/backups")},
+		{"backups in a guest's directory", run(deletes, "backup target add in dir:INSIDE/backups")},
 		{"a disk in another guest's directory", run(deletes, "vm create a --memory 32M --disk format=raw,path=INSIDE/a")},
 		{"a link into the guest's own directory", run(deletes, "vm disk add old format=raw,path=DIR/link")},
 		{"another guest's backing file", run(backing, "vm create b --memory 32M --disk format=raw,path=DIR/base1")},

@@ -113,7 +113,7 @@ func (s thinSite) resize() {
 }
 
 func (s thinSite) restore() {
-	s.cli(s.owner, "backup place add nas dir:"+s.shell("mktemp --directory --tmpdir=%s", s.Dir)+" --key-file "+filepath.Join(s.Dir, "key"))
+	s.cli(s.owner, "backup target add nas dir:"+s.shell("mktemp --directory --tmpdir=%s", s.Dir)+" --key-file "+filepath.Join(s.Dir, "key"))
 	s.cli(s.owner, "snapshot create "+lab.GuestName+" before")
 	s.cli(s.owner, "backup run "+lab.GuestName)
 	for _, command := range []string{"snapshot restore " + lab.GuestName + " before", "backup restore " + lab.GuestName} {

@@ -58,7 +58,7 @@ func restoreInstantly(t *testing.T, level string) *committer {
 	c.startCommits()
 	c.must(c.guest.Rest(t.Context()))
 
-	c.vmctl("backup", "place", "add", "nas", "dir:"+t.TempDir())
+	c.vmctl("backup", "target", "add", "nas", "dir:"+t.TempDir())
 	c.vmctl("backup", "run", lab.GuestName, "--no-memory")
 	c.vmctl("vm", "rm", lab.GuestName, "--force")
 	c.vmctl("backup", "restore", lab.GuestName, "--instant")
