@@ -3,6 +3,7 @@ package snapshot
 import (
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"io"
 	"strings"
@@ -46,7 +47,7 @@ func (s *Store) Salvage(ctx context.Context, snap Snapshot, to *Store, isForced 
 		return Snapshot{}, nil, w.AbortKeepingPacks() // a copy of the original reuses them
 	}
 
-	record, err := encodeRecord(salvagedRecord(snap.Record))
+	record, err := json.Marshal(salvagedRecord(snap.Record))
 	if err != nil {
 		return Snapshot{}, nil, err
 	}

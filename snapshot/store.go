@@ -3,6 +3,7 @@ package snapshot
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -89,7 +90,7 @@ func (s *Store) Put(ctx context.Context, request PutRequest, progress func(read 
 	if err = errors.Join(err, request.CheckConsistent()); err != nil {
 		return created, err
 	}
-	record, err := encodeRecord(request.Record)
+	record, err := json.Marshal(request.Record)
 	if err != nil {
 		return created, err
 	}

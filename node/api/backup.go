@@ -87,9 +87,8 @@ type Backup struct {
 	StoredBytes int64          `json:"stored_bytes"`
 	Disks       []SnapshotDisk `json:"disks"`
 
-	// Origin names the cluster that wrote the backup, or the node if it was standalone. Older vmctl
-	// releases did not record this. For their backups from other clusters, Origin and OriginID are
-	// "unknown".
+	// Origin names the cluster that wrote the backup, or the node if it was standalone. If another
+	// cluster's backup does not record that, Origin and OriginID are "unknown".
 	Origin   string `json:"origin"`
 	OriginID string `json:"origin_id"`
 	Foreign  bool   `json:"foreign"` // written by another cluster

@@ -32,8 +32,8 @@ func (o origin) String() string {
 		also = append(also, "logged in as "+o.Login)
 	}
 	switch {
-	case o.User == "" && o.peer != "": // a node with an older release forwards calls without the user's name
-		return "node " + o.peer + " or one of its users"
+	case o.User == "" && o.peer != "":
+		return "the agent of node " + o.peer
 	case o.User == "":
 		return "the agent"
 	case len(also) > 0:

@@ -74,8 +74,7 @@ var exampleVM = api.VM{
 	CPUs: 2, Memory: "1GiB", Spec: map[string]any{"name": "web", "cpus": 2},
 }
 
-// TestCreateAndStartWarnsOnce checks that `vm create --start` prints a warning once, although both
-// API calls return it.
+// TestCreateAndStartWarnsOnce checks that `vm create --start` prints a warning once.
 func TestCreateAndStartWarnsOnce(t *testing.T) {
 	v := exampleVM
 	v.Warnings = []string{"web has 4 CPUs"}
@@ -266,23 +265,6 @@ func TestWaitForAReplica(t *testing.T) {
 		if code, _, stderr := run("", "vm", "wait", "web", "--state", "synced", "--timeout", "450ms"); code != 1 || !strings.Contains(stderr, want) {
 			t.Errorf("exit code %d, %s, want %q", code, stderr, want)
 		}
-	}
-}
-
-// TestCreateThatDoesNotStart checks that a failed start reports that the guest was still created.
-func TestCreateThatDoesNotStart(t *testing.T) {
-	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, "/start") {
-			w.WriteHeader(http.StatusInternalServerError)
-			_ = json.NewEncoder(w).Encode(map[string]any{"error": api.Error{Code: api.Failed, Message: "start web: no such CPU"}})
-			return
-		}
-		_ = json.NewEncoder(w).Encode(exampleVM)
-	}), nil)
-	code, stdout, stderr := run("", "vm", "create", "web", "--start")
-	want := "vmctl: start web: no such CPU\n  The guest web was created: `vmctl vm start web` tries to start it again, `vmctl vm rm web` removes it.\n"
-	if code != 1 || stdout != "" || stderr != want {
-		t.Errorf("exit code %d, out %q, err %q", code, stdout, stderr)
 	}
 }
 

@@ -21,7 +21,7 @@ func alarmList(c *cli.Context) error {
 	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	status, err := siteStatus(c)
+	status, err := agentClient(c).Status(c.Context)
 	if err != nil {
 		return err
 	}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"slices"
 	"text/tabwriter"
 	"time"
 
@@ -163,9 +162,6 @@ func printClusterTable(w *tabwriter.Writer, cluster api.Cluster) {
 
 // printVersions lists the software and the web console of each node.
 func printVersions(w *tabwriter.Writer, members []api.Member) {
-	if !slices.ContainsFunc(members, func(m api.Member) bool { return m.Version != "" }) { // an older agent
-		return
-	}
 	fmt.Fprintln(w, "\nNODE\tVMCTL\tQEMU\tCONSOLE\tCERTIFICATE EXPIRES")
 	for _, m := range members {
 		console := ifElse(m.Version == "", "unknown\t-", "off\t-")

@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"os/user"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -110,9 +108,5 @@ func agentClient(c *cli.Context) *api.Client {
 	}
 	client := api.NewClient(c.String("socket"))
 	client.Caller.SudoUser = cmp.Or(os.Getenv("SUDO_USER"), os.Getenv("DOAS_USER"))
-	// Send the user name too, because an older agent does not look it up before it forwards a request to the peer.
-	if u, err := user.LookupId(strconv.Itoa(os.Geteuid())); err == nil {
-		client.Caller.User = u.Username
-	}
 	return client
 }

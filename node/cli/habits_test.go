@@ -80,9 +80,9 @@ func TestNodeList(t *testing.T) {
 	expectWords(t, "node ls", "b b:7440 NO, shut down 0")
 }
 
-func TestTailOfAnOlderAgentsLog(t *testing.T) {
-	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "a\nb\nc\n") }), nil)
-	if _, stdout, stderr := run("", "vm", "logs", "web", "-n", "2"); stdout != "b\nc\n" {
+func TestTailOfALog(t *testing.T) {
+	serveAgent(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprintln(w, "tail", r.FormValue("tail")) }), nil)
+	if _, stdout, stderr := run("", "vm", "logs", "web", "-n", "2"); stdout != "tail 2\n" {
 		t.Errorf("%q, %s", stdout, stderr)
 	}
 	expectUsageError(t, "vm logs web --tail -1", "below zero")

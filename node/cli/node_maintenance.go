@@ -163,7 +163,7 @@ func showDrainProgress(c *cli.Context) (done func()) {
 	stop := task.Start(c.Context, func(ctx context.Context) {
 		task.Every(ctx, drainPollInterval, func() {
 			drain, err := agent.Emptying(ctx)
-			if err != nil || drain.Guests == 0 { // older agents do not report progress
+			if err != nil || drain.Guests == 0 {
 				return
 			}
 			line.Set(drainProgressText(drain))

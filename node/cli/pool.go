@@ -89,7 +89,7 @@ func poolRemove(c *cli.Context) error {
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "pool %s removed from this node\n", args[0]) })
 }
 
-// isPoolName reports whether any node has a pool of this name. An agent of the last release has none.
+// isPoolName reports whether any node has a pool of this name.
 func isPoolName(c *cli.Context, name string) bool {
 	if strings.Contains(name, "/") {
 		return false

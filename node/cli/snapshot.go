@@ -80,7 +80,7 @@ func snapshotClone(c *cli.Context) error {
 		return err
 	}
 	options := api.CloneOptions{Name: args[2], Memory: c.Bool("memory"), Start: c.Bool("start"), Force: c.Bool("force")}
-	work, err := cloneOnSelectedNode(c, args[0], options, func(o api.CloneOptions, show func(api.SnapshotProgress) error) (api.SnapshotProgress, error) {
+	work, err := cloneOnSelectedNode(c, options, func(o api.CloneOptions, show func(api.SnapshotProgress) error) (api.SnapshotProgress, error) {
 		return agentClient(c).CloneSnapshot(c.Context, args[0], args[1], o, show)
 	})
 	if err != nil {
@@ -184,12 +184,13 @@ func snapshotList(c *cli.Context) error {
 // noParent is the index of the parent of a root snapshot.
 const noParent = -1
 
-// parentIndex returns the index of a snapshot's parent in a list that is sorted by age.
+// parentIndex returns the index of a snapshot's parent, or noParent.
 func parentIndex(all []api.Snapshot, child int) int {
-	if id := all[child].ParentID; id != "" {
-		return slices.IndexFunc(all, func(s api.Snapshot) bool { return s.ID == id })
+	id := all[child].ParentID
+	if id == "" {
+		return noParent
 	}
-	return slices.IndexFunc(all[:child], func(s api.Snapshot) bool { return s.Name == all[child].Parent }) // an older agent sends only the name
+	return slices.IndexFunc(all, func(s api.Snapshot) bool { return s.ID == id })
 }
 
 // printSnapshotTree prints the children of the snapshot at index parent, each followed by its descendants. Only side

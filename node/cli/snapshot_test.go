@@ -14,8 +14,9 @@ import (
 // branches are indented.
 func TestSnapshotTree(t *testing.T) {
 	list := []api.Snapshot{
-		{Name: "a"}, {Name: "b", Parent: "a"}, {Name: "c", Parent: "b"}, {Name: "try", Parent: "b"}, {Name: "d", Parent: "c", Current: true}, {Name: "other"},
-		{Name: "twice", ID: "1", Parent: "other"}, {Name: "twice", ID: "2", Parent: "twice", ParentID: "1"},
+		{Name: "a", ID: "A"}, {Name: "b", ID: "B", Parent: "a", ParentID: "A"}, {Name: "c", ID: "C", Parent: "b", ParentID: "B"},
+		{Name: "try", ID: "T", Parent: "b", ParentID: "B"}, {Name: "d", ID: "D", Parent: "c", ParentID: "C", Current: true}, {Name: "other", ID: "O"},
+		{Name: "twice", ID: "1", Parent: "other", ParentID: "O"}, {Name: "twice", ID: "2", Parent: "twice", ParentID: "1"},
 		{Name: "twice", ID: "3", Parent: "twice", ParentID: "2"},
 	}
 	var out bytes.Buffer

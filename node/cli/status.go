@@ -7,7 +7,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/node/api/health"
 )
 
 func statusCommand() *cli.Command {
@@ -36,7 +35,7 @@ func statusCommand() *cli.Command {
 			if c.IsSet("metrics-file") {
 				return usageErrorf(c, "--metrics-file needs --all-remotes")
 			}
-			status, err := siteStatus(c)
+			status, err := agentClient(c).Status(c.Context)
 			if err != nil {
 				return err
 			}
@@ -51,26 +50,6 @@ func statusCommand() *cli.Command {
 			return err
 		},
 	}
-}
-
-// siteStatus asks for the status. For an agent with release 0.4.0 or earlier, it derives the fields that are missing.
-func siteStatus(c *cli.Context) (api.Status, error) {
-	agent := agentClient(c)
-	status, err := agent.Status(c.Context)
-	if err != nil || status.Health != "" {
-		return status, err
-	}
-
-	var alarms []api.NodeAlarms
-	if status.Cluster != nil {
-		alarms, _ = api.StandingAlarms(c.Context, agent) // the status names the nodes whose alarms are missing
-	}
-	for i, v := range status.VMs {
-		// Such an agent tells only when a stopped guest cannot be taken over.
-		canTakeOver := v.Owner != v.Node && !v.Run && v.Replica != nil && v.Promote == nil
-		status.VMs[i] = health.Guest(v, health.Surroundings{CanTakeOver: canTakeOver})
-	}
-	return health.Site(status, alarms, nil, time.Now()), nil
 }
 
 // peerText formats whether the peer is reachable, and whether it is in maintenance or was shut

@@ -71,11 +71,3 @@ func TestAlarmList(t *testing.T) {
 		t.Error(text, warnings)
 	}
 }
-
-func TestStatusOfOlderAgentHasItsAlarms(t *testing.T) {
-	startFakeAgent(t, api.Status{Node: api.Node{Alarms: []api.Alarm{{Kind: "clock", Text: "the clock has jumped"}}}})
-	_, text, _ := run("", "status")
-	if !strings.Contains(text, "the clock has jumped") {
-		t.Error(text)
-	}
-}

@@ -253,7 +253,7 @@ func vmCloneCommand() *cli.Command {
 				Name: args[1], IP: c.StringSlice("ip"), Gateway: c.String("gateway"), DNS: c.StringSlice("dns"),
 				Start: c.Bool("start"), Force: c.Bool("force"),
 			}
-			work, err := cloneOnSelectedNode(c, args[0], options, func(o api.CloneOptions, show func(api.SnapshotProgress) error) (api.SnapshotProgress, error) {
+			work, err := cloneOnSelectedNode(c, options, func(o api.CloneOptions, show func(api.SnapshotProgress) error) (api.SnapshotProgress, error) {
 				return agentClient(c).CloneVM(c.Context, args[0], o, show)
 			})
 			if err != nil {

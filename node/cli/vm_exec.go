@@ -54,7 +54,7 @@ func vmExec(c *cli.Context) error {
 
 	result, err := agentClient(c).Exec(c.Context, c.Args().First(), options)
 	if err != nil {
-		return explainMissingExec(c, err)
+		return err
 	}
 	if err := printExecResult(c, result); err != nil {
 		return err
@@ -93,18 +93,6 @@ func execOptions(c *cli.Context) (options api.ExecOptions, err error) {
 	options.StdinBase64 = base64.StdEncoding.EncodeToString(stdin)
 	_, err = options.Stdin()
 	return options, err
-}
-
-// explainMissingExec tells an agent that lacks the route from a guest that does not exist.
-func explainMissingExec(c *cli.Context, failure error) error {
-	if api.AsError(failure).Code != api.NotFound {
-		return failure
-	}
-	v, err := agentClient(c).VM(c.Context, c.Args().First())
-	if err != nil {
-		return err
-	}
-	return api.Errorf(api.Conflict, "run a program in %s: an agent is too old for that", v.Name).WithHint("Upgrade vmctl; `vmctl node ls` shows the versions.")
 }
 
 func printExecResult(c *cli.Context, result api.ExecResult) error {

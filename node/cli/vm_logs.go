@@ -6,7 +6,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/vm/logfile"
 )
 
 func vmLogsCommand() *cli.Command {
@@ -42,11 +41,7 @@ func vmLogs(c *cli.Context) error {
 	}
 	defer log.Close()
 
-	if c.IsSet("tail") && !follow { // an older agent sends the whole log
-		err = logfile.CopyTail(c.App.Writer, log, lines)
-	} else {
-		_, err = io.Copy(c.App.Writer, log)
-	}
+	_, err = io.Copy(c.App.Writer, log)
 	switch {
 	case c.Context.Err() != nil:
 		return nil

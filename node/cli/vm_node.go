@@ -1,8 +1,6 @@
 package cli
 
 import (
-	"strings"
-
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
@@ -25,18 +23,14 @@ func checkOnSelectedNode(c *cli.Context, verb, guest string) error {
 }
 
 // cloneOnSelectedNode calls clone for the node of --node, and prints its warnings.
-func cloneOnSelectedNode(c *cli.Context, original string, options api.CloneOptions,
+func cloneOnSelectedNode(c *cli.Context, options api.CloneOptions,
 	clone func(api.CloneOptions, func(api.SnapshotProgress) error) (api.SnapshotProgress, error),
 ) (api.SnapshotProgress, error) {
 	onProgress, done := snapshotProgress(c)
 	options.Node = c.String("node")
 	work, err := clone(options, onProgress)
-	if err != nil && strings.Contains(api.AsError(err).Message, `unknown field "node"`) { // an owner with release 0.3.0 clones only for itself
-		if options.Node, err = "", checkOnSelectedNode(c, "clone", original); err == nil {
-			work, err = clone(options, onProgress)
-		}
-	}
-	if done(); err == nil {
+	done()
+	if err == nil {
 		printWarnings(c, work.Warnings...)
 	}
 	return work, err

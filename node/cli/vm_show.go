@@ -13,7 +13,6 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"vmctl/node/api"
-	"vmctl/node/api/health"
 	"vmctl/vm/parse"
 	"vmctl/vm/specs"
 )
@@ -42,9 +41,6 @@ func resyncProgressText(r *api.Replica) string {
 
 // protectionText summarizes a guest's protection level and the current state of its replication.
 func protectionText(v api.VM) string {
-	if v.Protection.State == "" { // the agent has an older release
-		v.Protection = health.Protection(v)
-	}
 	if f := v.Filling; v.Protection.Level == "none" && f != nil && f.Protection != "" {
 		return fmt.Sprintf("none, %s once its disks are restored (%.0f %%)", f.Protection, 100*f.Progress)
 	}

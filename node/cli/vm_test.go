@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/node/api/health"
 	"vmctl/vm/parse"
 	"vmctl/vm/specs"
 )
@@ -76,6 +77,7 @@ func TestShowSaysWhichPromiseHoldsForADurableGuest(t *testing.T) {
 func TestProtectionTextShowsBlockedOutput(t *testing.T) {
 	for degraded, want := range map[string]string{"run": "ft, outdated", "hold": "ft, outdated, SILENT (--degraded hold)"} {
 		v := api.VM{State: "running", Protection: api.Protection{Level: "ft", Degraded: degraded}, Replica: &api.Replica{State: "outdated"}}
+		v.Protection = health.Protection(v)
 		if got := protectionText(v); got != want {
 			t.Errorf("%s; want %s", got, want)
 		}

@@ -118,7 +118,10 @@ func restartWithVirtio(c *cli.Context, agent *api.Client, spec specs.Spec) error
 		spec.NICs[i].Model = specs.ModelVirtio
 	}
 	patch := map[string]any{"disks": append([]specs.Disk{}, spec.Disks...), "nics": append([]specs.NIC{}, spec.NICs...)}
-	preview, _ := agent.Preview(c.Context, spec.Name, patch) // an older agent has no preview
+	preview, err := agent.Preview(c.Context, spec.Name, patch)
+	if err != nil {
+		return err
+	}
 	if why := preview.RestartBlocker(false); why != "" {
 		return api.Errorf(api.Conflict, "restart %s: it would not start again: %s", spec.Name, why).
 			WithHint("The guest keeps running. Fix that, and run the command again.")

@@ -196,10 +196,6 @@ type StandbyStatus struct {
 	StartFailed bool `msgpack:"start_failed,omitempty"`
 }
 
-// StandbyFailed is the prefix of StandbyStatus.Reason if the standby's QEMU does not start. Releases up to 0.4.0
-// send and match this text instead of StartFailed, so it must not change.
-const StandbyFailed = "it could not start"
-
 // String returns why the standby is not ready.
 func (s StandbyStatus) String() string {
 	if s.Reason == "" {

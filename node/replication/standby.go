@@ -24,7 +24,7 @@ import (
 	"vmctl/vm/specs"
 )
 
-var errStandbyStart = errors.New(records.StandbyFailed)
+var errStandbyStart = errors.New("it could not start")
 
 // Standby maintains the QEMU process that waits on this node for a failover or a post-copy migration of the guest.
 type Standby struct {

@@ -154,7 +154,7 @@ func BlocksFailoverPersistently(verdict ha.LeaseVerdict) bool {
 }
 
 // ReasonTakingOver is shown for a stopped guest until its new owner has turned the replica into the
-// guest's own disks. The source of an offline migration compares this text, so it must not change.
+// guest's own disks.
 const ReasonTakingOver = "this node is taking it over"
 
 // Seconds converts a time of the API to a duration.

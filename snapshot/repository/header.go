@@ -76,8 +76,7 @@ func (h *header) addKey(master, key []byte) error {
 	return nil
 }
 
-// masterKey decrypts and returns the master key, or nil for an unencrypted repository. The CLI
-// matches "no key was given" in the error, so that text must not change.
+// masterKey decrypts and returns the master key, or nil for an unencrypted repository.
 func (h header) masterKey(key []byte) ([]byte, error) {
 	switch {
 	case len(h.Keys) == 0 && len(key) == 0:

@@ -2,6 +2,7 @@ package guests_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"sync"
 	"testing"
@@ -58,6 +59,19 @@ func TestOnlyOwnerRunsCommands(t *testing.T) {
 		} {
 			n.WantRefusal(err, api.Conflict, "belongs to node b")
 		}
+	})
+}
+
+func TestNewGuestThatDoesNotStartRemains(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		n.QEMU.OnLaunch = func() error { return errors.New("no such device") }
+		spec, err := json.Marshal(agenttest.Spec("web", specs.ProtectNone))
+		n.Must(err)
+
+		_, err = n.Client.CreateAndStart(t.Context(), spec)
+		n.WantRefusal(err, api.Failed, "no such device")
+		n.WantRefusal(err, api.Failed, "The guest web was created: `vmctl vm start web` tries to start it again, `vmctl vm rm web` removes it.")
+		wantStopped(n, "web")
 	})
 }
 

@@ -4,15 +4,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"vmctl/migrate"
 	"vmctl/node/api"
 	"vmctl/node/guest"
 	"vmctl/node/peerapi"
-	"vmctl/node/records"
-	"vmctl/node/service"
 	"vmctl/vm"
 	"vmctl/vm/specs"
 	"vmctl/vm/wait"
@@ -26,7 +23,7 @@ func (j *migrationJob) IsReachable() bool { return j.Peers.IsReachable(j.status.
 func (j *migrationJob) Standby() (pending bool, failure string) {
 	info := j.Peers.Info(j.status.To)
 	standby := info.Standbys[j.guest.ID]
-	if standby.StartFailed || strings.HasPrefix(standby.Reason, records.StandbyFailed) { // releases up to 0.4.0 send only the text
+	if standby.StartFailed {
 		failure = standby.Reason
 	}
 	return standby.State != api.StandbyReady && j.guest.Spec().NoStandbyReason() == "", failure
@@ -52,9 +49,8 @@ func (p destinationGuest) Guest(ctx context.Context) (migrate.DestinationGuestSt
 func (p destinationGuest) Close() { p.client.Close() }
 
 func remoteState(v api.VM) migrate.DestinationGuestState {
-	isTakingOver := v.TakingOver || v.Reason == service.ReasonTakingOver // releases up to 0.4.0 send only the text
 	s := migrate.DestinationGuestState{
-		Owned: v.Owner == v.Node, TakingOver: isTakingOver, HasProcess: v.PID != 0,
+		Owned: v.Owner == v.Node, TakingOver: v.TakingOver, HasProcess: v.PID != 0,
 		Running: v.State == string(vm.StateRunning), Paused: v.State == string(vm.StatePaused), Booted: v.Booted,
 		StaysOff: v.PID == 0 && !v.Run,
 	}

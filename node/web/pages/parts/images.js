@@ -10,8 +10,8 @@ import { t } from '../words.js';
 // ImageField asks for an image's name or a path on a node, and suggests the images of all nodes.
 export function ImageField({ node, ...rest }) {
   const id = useId(), images = useList('/v1/images?all=true', 0, node).value ?? [];
-  // An older agent names no node, and takes only paths. A path also tells two sources of one name apart.
-  const needsPath = image => !image.node || (image.node === node && images.some(other => other.name === image.name && other.url !== image.url));
+  // A path tells two sources of one name apart.
+  const needsPath = image => image.node === node && images.some(other => other.name === image.name && other.url !== image.url);
   const values = new Set(images.map(image => needsPath(image) ? image.path : image.name));
   return html`<${Field} hint=${t.imageOn(node)} list=${id} ...${rest} />
     <datalist id=${id}>${[...values].map(value => html`<option value=${value} />`)}</datalist>`;

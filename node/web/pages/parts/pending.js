@@ -12,10 +12,9 @@ const discard = guest => operate({
   work: () => call('DELETE', ofGuest(guest.uuid, 'pending')),
 });
 
-// orAtNextStart makes a change now if the guest can take it, and otherwise stores it. An owner of release 0.3.0 can only do the first.
+// orAtNextStart makes a change now if the guest can take it, and otherwise stores it.
 export async function orAtNextStart(method, uuid, body, ...list) {
-  const changed = await call(method, ofGuest(uuid, 'pending', ...list), body)
-    .catch(error => error.message.startsWith('unknown API call') ? call(method, ofGuest(uuid, ...list), body) : Promise.reject(error));
+  const changed = await call(method, ofGuest(uuid, 'pending', ...list), body);
   return { warnings: changed.warnings, text: changed.pending && t.savedAsPending };
 }
 

@@ -131,7 +131,7 @@ def main():
             refit(agent, path, spec, vm["spec"])
         else:
             spec = dict(spec, name=name)
-            placement = agent.call("POST", "/placement", spec, missing_ok=True) or {}  # an older agent lacks the route
+            placement = agent.call("POST", "/placement", spec)
             agent.change("POST", "/vms", spec, node=placement.get("node"))
         if state == "started" and not (vm and vm["run"]):
             agent.change("POST", path + "/start")
