@@ -15,7 +15,7 @@ import (
 	"vmctl/store/writers"
 )
 
-// stampLead is how far a stamp reaches into the future, so that most writes need no new one.
+// stampLead is how far a stamp reaches into the future during a write, whose time only the kernel knows.
 const stampLead = int64(100 * time.Millisecond)
 
 // punchLead replaces stampLead while a hole is punched. That can take long, and sets the modification time when it ends.
@@ -100,7 +100,8 @@ func (d *Disk) Seal() {
 	w.storeTimes(w.modified, w.modified, true)
 }
 
-// write runs one change of the image. The stamp reaches lead into the future meanwhile.
+// write runs one change of the image. The stamp reaches lead into the future meanwhile. Afterwards it is exact again, or else
+// it would admit another program's write just after this process has died.
 func (w *watch) write(lead int64, change func() error) error {
 	if w == nil {
 		return change()
@@ -122,13 +123,13 @@ func (w *watch) write(lead int64, change func() error) error {
 
 	var now unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_REALTIME, &now) // the clock of the file's times
-	w.moveStamp(now.Nano(), lead)
+	w.storeTimes(min(w.modified, now.Nano()), max(w.modified, now.Nano())+lead, false)
 	err := change()
 
 	info := w.stat()
 	if info != nil {
 		w.modified = info.ModTime().UnixNano()
-		w.moveStamp(w.modified, stampLead)
+		w.storeTimes(w.modified, w.modified, false)
 	}
 	return err
 }
@@ -181,16 +182,6 @@ func (w *watch) knownDamage() error {
 func (w *watch) storeDamage() {
 	if w.knownDamage() != nil {
 		w.store(stamp{IsModified: true})
-	}
-}
-
-// moveStamp makes the stamp admit the last modification time, and one up to about lead after the given time. The caller holds mu.
-func (w *watch) moveStamp(at, lead int64) {
-	from, until := min(w.modified, at), max(w.modified, at)
-	isTooShort := from < w.stored.From || until+lead/2 > w.stored.Until
-	isTooLong := w.stored.Until > until+2*lead
-	if w.stored.IsFinal || isTooShort || isTooLong {
-		w.storeTimes(from, until+lead, false)
 	}
 }
 

@@ -81,6 +81,50 @@ func TestNextProcessTellsOwnWritesFromAChange(t *testing.T) {
 	}
 }
 
+func TestChangeRightAfterTheLastWriteOfADeadProcessIsNoticed(t *testing.T) {
+	for name, write := range map[string]func(*Disk) error{
+		"write": writeLastBlock,
+		"hole":  func(d *Disk) error { return d.Zero(0, blockSize) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			path := filepath.Join(t.TempDir(), "image")
+			d := openWatched(t, path)
+			err := errors.Join(write(d), d.Close(), CheckImage(path, path, thisBoot)) // without Seal, Close leaves what a kill does
+			if err != nil {
+				t.Fatalf("after an own write: %v", err)
+			}
+
+			written, err := d.ModTime()
+			if err != nil {
+				t.Fatal(err)
+			}
+			later := written.Add(time.Millisecond)
+			err = errors.Join(os.Chtimes(path, later, later), CheckImage(path, path, thisBoot))
+			if !errors.Is(err, ErrModified) {
+				t.Errorf("after a change the check returns %v", err)
+			}
+		})
+	}
+}
+
+func TestWatchAtRestWritesNothing(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "image")
+	d := openWatched(t, path)
+	longAgo := time.Unix(1, 0)
+	err := errors.Join(writeLastBlock(d), os.Chtimes(stampPath(path), longAgo, longAgo), d.CheckImage(), d.CheckImage())
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	info, err := os.Stat(stampPath(path))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if !info.ModTime().Equal(longAgo) {
+		t.Error("a check has written the stamp")
+	}
+}
+
 // A process that is killed while it punches a hole leaves the time at which the kernel has finished.
 func TestSlowHoleIsAnOwnWrite(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "image")
