@@ -40,13 +40,26 @@ const (
 	verifyRetryInterval = time.Hour
 )
 
-// Run periodically verifies the replicas of this node's guests, one at a time,
-// until ctx is done.
+// After a crash a replica may have been changed unnoticed, and yet counts as protection. Such replicas are looked for every
+// crashPollInterval. Only a guest that has just been started gets bootGracePeriod to itself.
+const (
+	crashPollInterval = 5 * time.Second
+	bootGracePeriod   = time.Minute
+)
+
+// Run verifies the replicas of this node's guests, one at a time, until ctx is done.
 func (s *Verifier) Run(ctx context.Context) {
-	tried, unclean := map[string]time.Time{}, map[string]time.Time{}
-	task.Every(ctx, verifyPollInterval, func() {
+	tried, checks := map[string]time.Time{}, map[string]*crashCheck{}
+	lastPoll := time.Now()
+	task.Every(ctx, crashPollInterval, func() {
 		now := time.Now()
-		if g := s.dueForVerify(now, tried, unclean); g != nil {
+		g := s.dueAfterCrash(now, checks)
+		if g == nil && now.Sub(lastPoll) >= verifyPollInterval {
+			lastPoll = now
+			g = s.dueForVerify(now, tried)
+		}
+
+		if g != nil {
 			tried[g.ID] = now
 			s.verifyInBackground(ctx, g)
 		}
@@ -63,28 +76,63 @@ func (s *Verifier) verifyInBackground(ctx context.Context, g *guest.Guest) {
 	}
 }
 
-// dueForVerify returns a guest of this node whose replica is in sync and due for verification, or
-// nil.
-func (s *Verifier) dueForVerify(now time.Time, tried, unclean map[string]time.Time) *guest.Guest {
+func isInSync(st state.State) bool {
+	return st.IsOwner() && st.IsRunning() && st.ReplicationPhase() == state.Synced
+}
+
+// crashCheck schedules the verifications that follow crashes, for as long as one QEMU runs a guest.
+type crashCheck struct {
+	machine   *state.Machine
+	firstSeen time.Time
+	retryAt   time.Time
+}
+
+// isDue reports whether a verification should begin. isWanted says that the replica is in sync, and unverified since a crash.
+func (c *crashCheck) isDue(now time.Time, isWanted bool) bool {
+	if !isWanted {
+		c.retryAt = time.Time{}
+		return false
+	}
+	return now.Sub(c.firstSeen) >= bootGracePeriod && !now.Before(c.retryAt)
+}
+
+// dueAfterCrash returns a guest of this node whose replica should be verified now because of a crash, or nil.
+func (s *Verifier) dueAfterCrash(now time.Time, checks map[string]*crashCheck) (due *guest.Guest) {
 	for _, g := range s.Guests.List() {
 		st := g.State()
-		eligible, last := st.IsOwner() && st.IsRunning() && st.ReplicationPhase() == state.Synced, st.Record().Created
+		if !st.IsRunning() {
+			delete(checks, g.ID)
+			continue
+		}
+
+		check := checks[g.ID]
+		if check == nil || check.machine != st.Machine() {
+			check = &crashCheck{machine: st.Machine(), firstSeen: now}
+			checks[g.ID] = check
+		}
+
+		isDue := check.isDue(now, isInSync(st) && g.Ledger().NeedsReplicaVerification())
+		if isDue && due == nil {
+			due = g
+			check.retryAt = now.Add(verifyRetryInterval)
+		}
+	}
+	return due
+}
+
+// dueForVerify returns a guest of this node whose replica is in sync and due for its periodic verification, or nil.
+func (s *Verifier) dueForVerify(now time.Time, tried map[string]time.Time) *guest.Guest {
+	for _, g := range s.Guests.List() {
+		st := g.State()
+		if !isInSync(st) || now.Sub(tried[g.ID]) < verifyRetryInterval {
+			continue
+		}
+
+		last := st.Record().Created.Add(-verifyOffset(g.ID))
 		if v := g.Primary.LastVerification(); v != nil {
 			last = v.Time.Time
-		} else {
-			last = last.Add(-verifyOffset(g.ID))
 		}
-		if eligible && now.Sub(tried[g.ID]) >= verifyRetryInterval && isVerifyDue(last, now) {
-			return g
-		}
-		// The ledger asks for an early verification after an unclean shutdown. Wait one poll
-		// interval first, so that the guest can recover.
-		if !eligible || !g.Ledger().NeedsReplicaVerification() {
-			delete(unclean, g.ID)
-		} else if due, seen := unclean[g.ID]; !seen {
-			unclean[g.ID] = now
-		} else if now.After(due) {
-			unclean[g.ID] = now.Add(verifyRetryInterval)
+		if isVerifyDue(last, now) {
 			return g
 		}
 	}

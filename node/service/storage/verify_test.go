@@ -21,6 +21,27 @@ func TestIsVerifyDue(t *testing.T) {
 	}
 }
 
+func TestVerificationAfterACrashWaitsOnlyForABoot(t *testing.T) {
+	started := time.Date(2026, 3, 9, 12, 0, 0, 0, time.UTC)
+	check := crashCheck{firstSeen: started}
+	if check.isDue(started.Add(time.Second), true) {
+		t.Error("it is due while the guest boots")
+	}
+
+	now := started.Add(time.Hour)
+	if check.isDue(now, false) || !check.isDue(now, true) {
+		t.Error("it does not follow a crash at once")
+	}
+
+	check.retryAt = now.Add(verifyRetryInterval)
+	if check.isDue(now, true) {
+		t.Error("a failed attempt is repeated at once")
+	}
+	if check.isDue(now, false) || !check.isDue(now, true) {
+		t.Error("the next crash waits for the retry")
+	}
+}
+
 // TestVerificationsAreSpread checks that guests created together fall due throughout the week.
 func TestVerificationsAreSpread(t *testing.T) {
 	var days [7]int
