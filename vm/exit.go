@@ -105,6 +105,11 @@ func (e exitEvidence) ClassifyExit(record *guard.ExitRecord) Exit {
 	return exit
 }
 
+// IsShutdown reports whether the guard's record alone says that the guest has powered itself off. record may be nil.
+func IsShutdown(record *guard.ExitRecord) bool {
+	return exitEvidence{}.ClassifyExit(record).Reason == ExitShutdown
+}
+
 // ClassifyExitFromGuard determines how QEMU exited, from the agent's observations and the exit
 // record that guardConn reports.
 func (e exitEvidence) ClassifyExitFromGuard(guardConn interface {

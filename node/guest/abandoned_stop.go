@@ -7,6 +7,8 @@ import (
 	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/state"
+	"vmctl/vm"
+	"vmctl/vm/guard"
 	"vmctl/vm/wait"
 )
 
@@ -22,7 +24,7 @@ func (pw *Power) AbandonStop() {
 // IsAskedToStop reports whether the guest runs, but would stay stopped if it shut down now.
 func (pw *Power) IsAskedToStop() bool {
 	now := pw.guest.State()
-	return now.IsRunning() && (!now.ShouldRun() || now.LocalState().AfterShutdown == records.StaysStopped)
+	return now.IsRunning() && (!now.ShouldRun() || now.Record().AfterShutdown == records.StaysStopped)
 }
 
 // stopWithdrawer withdraws the abandoned stops of one QEMU.
@@ -62,8 +64,7 @@ func (sw stopWithdrawer) withdraw(ctx context.Context) error {
 	}
 
 	// The guest's record goes first. After a power cut, the lease record alone would have a failover start a stopped guest.
-	pw.noteAfterShutdown(records.StaysStopped)
-	err := g.UpdateRecord(func(r *records.Guest) { r.Run = true })
+	err := g.UpdateRecord(func(r *records.Guest) { r.Run, r.AfterShutdown = true, records.StaysStopped })
 	if err != nil {
 		return err
 	}
@@ -79,14 +80,31 @@ func (sw stopWithdrawer) withdraw(ctx context.Context) error {
 }
 
 // noteAfterShutdown only logs a failure, which must not keep a host from shutting its guests down.
-func (pw *Power) noteAfterShutdown(next records.AfterShutdown) {
-	g := pw.guest
-	if g.State().LocalState().AfterShutdown == next {
+func noteAfterShutdown(g *state.Guest, next records.AfterShutdown) {
+	if g.State().Record().AfterShutdown == next {
 		return
 	}
 
-	err := g.UpdateLocalState(func(local *records.LocalState) { local.AfterShutdown = next })
+	err := g.UpdateRecord(func(r *records.Guest) { r.AfterShutdown = next })
 	if err != nil {
 		g.Log.Warn("cannot store what follows the guest's shutdown", "error", err)
+	}
+}
+
+// finishAbandonedStop keeps a guest stopped that has obeyed its abandoned stop.
+func (eh *exitHandler) finishAbandonedStop(ctx context.Context) {
+	name := eh.guest.Name()
+	eh.journal.Record(events.Info, "guest-stopped", name, name+" has shut down for a stop that was interrupted, and stays stopped")
+	eh.storeStop(ctx)
+}
+
+// handleUnobservedExit is for a QEMU that has exited while no agent ran. Its guest starts again, unless it has obeyed an abandoned stop.
+func (eh *exitHandler) handleUnobservedExit(ctx context.Context, exit *guard.ExitRecord) {
+	st := eh.guest.State()
+	if !vm.IsShutdown(exit) || exit.Epoch != st.Epoch() || st.PendingRestore() != nil {
+		return
+	}
+	if st.Record().Run && st.Record().AfterShutdown == records.StaysStopped {
+		eh.finishAbandonedStop(ctx)
 	}
 }

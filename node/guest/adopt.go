@@ -28,6 +28,7 @@ type adopter struct {
 	guest         *state.Guest
 	sharedStorage hungQEMUKiller
 	restorer      exitCleaner
+	exits         *exitHandler
 	primary       *replication.Primary
 	secondary     *replication.Secondary
 	runner        *run.Runner
@@ -63,6 +64,9 @@ func (ad *adopter) adopt(ctx context.Context) (*state.Machine, error) {
 	client, err := ad.attachGuard(ctx)
 	if errors.Is(err, guard.ErrNoGuard) {
 		return nil, nil
+	}
+	if exited, ok := errors.AsType[*guard.QEMUExitedError](err); ok {
+		ad.exits.handleUnobservedExit(ctx, exited.Record) // before the record is deleted
 	}
 	if errors.Is(err, guard.ErrGone) {
 		ad.restorer.cleanUpAfterExit()

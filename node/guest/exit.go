@@ -56,11 +56,10 @@ func (eh *exitHandler) handleExit(ctx context.Context, m *state.Machine, attempt
 	case !st.Record().Run:
 		record(events.Info, "guest-stopped", name, fmt.Sprintf("%s stopped: %s", name, exit))
 		return
-	case hasShutDown && st.LocalState().AfterShutdown == records.StaysStopped:
-		record(events.Info, "guest-stopped", name, name+" has shut down for a stop that was interrupted, and stays stopped")
-		eh.storeStop(ctx)
+	case hasShutDown && st.Record().AfterShutdown == records.StaysStopped:
+		eh.finishAbandonedStop(ctx)
 		return
-	case hasShutDown && st.LocalState().AfterShutdown == records.StartsAgain:
+	case hasShutDown && st.Record().AfterShutdown == records.StartsAgain:
 		record(events.Warning, "guest-restart", name, name+" has shut down for a command that was cancelled, and starts again")
 		return
 	}

@@ -196,6 +196,7 @@ func (sta *Starter) storeDesiredState(failover ha.TakeOver) error {
 func (sta *Starter) boot(ctx context.Context) (*state.Machine, error) {
 	g := sta.guest
 	name := g.Name()
+	noteAfterShutdown(g, "") // only the guest's last run knew of that request
 	if err := sta.sharedStorage.failOverIfSharedStorageLost(ctx); err != nil {
 		return nil, err
 	}

@@ -82,18 +82,18 @@ func (a *Manager) buildCommandParts(g *Guest) {
 // buildRunParts builds the parts that the guest's goroutine runs.
 func (a *Manager) buildRunParts(g *Guest) {
 	n := a.host
+	exits := &exitHandler{
+		guest: g.Guest, lease: g.Lease, power: g.Power,
+		peers: n.Peers, planner: n.Planner, agent: n.Agent, journal: n.Journal, alarms: n.Alarms,
+	}
 	g.adopter = &adopter{
-		guest: g.Guest, sharedStorage: g.sharedStorage, restorer: g.Restorer, primary: g.Primary, secondary: g.Secondary,
+		guest: g.Guest, sharedStorage: g.sharedStorage, restorer: g.Restorer, exits: exits, primary: g.Primary, secondary: g.Secondary,
 		runner: n.runner, platform: &n.Platform, journal: n.Journal, probed: make(chan struct{}),
 	}
 	g.Starter = &Starter{
 		guest: g.Guest, lease: g.Lease, gate: g.Gate, images: g.Images, failover: g.diskFailover, sharedStorage: g.sharedStorage,
 		restorer: g.Restorer, adopter: g.adopter, primary: g.Primary, secondary: g.Secondary,
 		runner: n.runner, core: n.Core, peers: n.Peers, planner: n.Planner, agent: n.Agent, journal: n.Journal, alarms: n.Alarms,
-	}
-	exits := &exitHandler{
-		guest: g.Guest, lease: g.Lease, power: g.Power,
-		peers: n.Peers, planner: n.Planner, agent: n.Agent, journal: n.Journal, alarms: n.Alarms,
 	}
 	g.supervisor = &supervisor{
 		guest: g.Guest, lease: g.Lease, failover: g.diskFailover, sharedStorage: g.sharedStorage, hardware: g.Hardware,

@@ -40,7 +40,7 @@ type checkpointDropper interface {
 // button, because a guest may lack the first, and Windows often ignores the second.
 func (pw *Power) ShutDown(ctx context.Context, m *state.Machine, timeout time.Duration) (vm.ShutdownResult, error) {
 	if pw.guest.ShouldRun() { // this agent may be gone when the guest obeys
-		pw.noteAfterShutdown(records.StartsAgain)
+		noteAfterShutdown(pw.guest, records.StartsAgain)
 	}
 
 	if m.GuestClockSyncer != nil {
@@ -99,7 +99,7 @@ func (pw *Power) SetShouldRun(ctx context.Context, shouldRun bool) error {
 	}
 
 	if pw.IsAskedToStop() {
-		pw.noteAfterShutdown(records.StartsAgain)
+		noteAfterShutdown(pw.guest, records.StartsAgain)
 	}
 	pw.dropCheckpointBeforeStart(ctx)
 	return pw.storeDesiredState(ctx, true)

@@ -37,9 +37,6 @@ func (sv *supervisor) supervise(ctx context.Context, m *state.Machine, start las
 	g := sv.guest
 	began := time.Now()
 	sv.restorer.forgetRetained()
-	if !m.StartedByPreviousAgent {
-		power.noteAfterShutdown("") // the request was for an earlier QEMU
-	}
 	m.GuestClockSyncer = sv.newClockSyncer(m, start.attempt)
 	m.Connections.Store(sv.newConnectionWatch(m, m.ResumedConnections != nil))
 	g.ResetOutputGate(m.StartedByPreviousAgent)

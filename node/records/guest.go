@@ -57,6 +57,9 @@ type Guest struct {
 	AlteredSeats []AlteredSeat `msgpack:"altered_seats,omitempty"`
 	// BootMTUs lasts through failovers, migrations and reboots, until the guest is stopped.
 	BootMTUs specs.BootMTUs `msgpack:"boot_mtus,omitempty" json:",omitempty"`
+	// AfterShutdown is set once the running guest has been asked to shut down, and is nevertheless meant to run. Like that
+	// request, it lasts through migrations and failovers, until the guest boots.
+	AfterShutdown AfterShutdown `msgpack:"after_shutdown,omitempty" json:",omitempty"`
 }
 
 // OwnProtection returns the protection that the user has configured. During a migration, the spec may have a higher level.

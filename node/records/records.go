@@ -41,8 +41,6 @@ type LocalState struct {
 	SwitchedOverAt time.Time `msgpack:"left_at,omitempty" json:"LeftAt"`
 	// GaveUp is the reason why the agent no longer tries to start the guest, or "".
 	GaveUp string `msgpack:"gave_up,omitempty"`
-	// AfterShutdown is set once the running guest has been asked to shut down, and is nevertheless meant to run.
-	AfterShutdown AfterShutdown `msgpack:"after_shutdown,omitempty" json:",omitempty"`
 	// Resuming is set while the guest is being resumed from a checkpoint or snapshot. It holds the
 	// saved run state, such as "running". If the next agent finds it set, the guest's QEMU process
 	// may be only partly resumed.

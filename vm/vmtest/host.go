@@ -24,10 +24,15 @@ type Host struct {
 	site      *Site
 	name      string
 	isExcused bool
+
+	// exits holds the last exit record for each guard configuration, because a test may hide a dead agent's files.
+	exits map[string]*guard.ExitRecord
 }
 
 // NewHost adds a host to the site.
-func (s *Site) NewHost(name string) *Host { return &Host{site: s, name: name} }
+func (s *Site) NewHost(name string) *Host {
+	return &Host{site: s, name: name, exits: map[string]*guard.ExitRecord{}}
+}
 
 // Running returns the number of QEMUs that have not exited.
 func (h *Host) Running() int {
@@ -77,6 +82,17 @@ func (h *Host) Suspend(uuid string) {
 		if q.config.Guest.UUID == uuid && q.runState == running {
 			q.runState = suspended
 			q.emit("SUSPEND", "")
+		}
+	}
+}
+
+// PowerOff makes a running guest shut itself down.
+func (h *Host) PowerOff(uuid string) {
+	h.site.mu.Lock()
+	defer h.site.mu.Unlock()
+	for _, q := range h.qemus() {
+		if q.config.Guest.UUID == uuid {
+			q.shutDown()
 		}
 	}
 }
@@ -219,7 +235,7 @@ func (a *Agent) findGuard(configPath string) (*qemu, error) {
 
 	q := a.host.find(configPath)
 	if q == nil {
-		return nil, &guard.QEMUExitedError{Detail: "nothing listens on its socket"}
+		return nil, &guard.QEMUExitedError{Record: a.host.exits[configPath], Detail: "nothing listens on its socket"}
 	}
 	return q, nil
 }

@@ -176,6 +176,7 @@ func (q *qemu) exit(reason guard.ExitReason, signal syscall.Signal) {
 // vanish ends QEMU and its guard without a record.
 func (q *qemu) vanish() {
 	q.isGone = true
+	q.host.exits[q.config.ConfigPath] = q.record
 	q.host.site.alive = slices.DeleteFunc(q.host.site.alive, func(other *qemu) bool { return other == q })
 	q.lease.stopTimer()
 	q.pause.stopTimer()

@@ -34,6 +34,18 @@ func obeyLate(s *agenttest.Site, id string) {
 	time.Sleep(10 * time.Second)
 }
 
+// powerOffUnseen lets the guest shut down while host a has no agent.
+func powerOffUnseen(s *agenttest.Site, id string) {
+	s.Inject(agenttest.AgentKill, "a")
+	s.A.QEMU.PowerOff(id)
+	s.Start("a")
+}
+
+func migrateToB(s *agenttest.Site, id string) {
+	s.Must(errorOf(s.A.Client.Migrate(s.T.Context(), "web", api.MigrationOptions{}, agenttest.IgnoreProgress)))
+	s.WantExecution(id, vmtest.Execution{Host: "b", Boot: 1})
+}
+
 func cancelOnlyJob(s *agenttest.Site) {
 	jobs, err := s.A.Client.Jobs(s.T.Context())
 	s.Must(err)
@@ -115,6 +127,30 @@ func TestWhatFollowsAnInterruptedStop(t *testing.T) {
 			s.Must(s.A.Do("web", api.Start))
 			obeyLate(s, id)
 		}, true},
+		"it shuts down without an agent": {powerOffUnseen, false},
+		"it is started, and then shuts down without an agent": {func(s *agenttest.Site, id string) {
+			s.Must(s.A.Do("web", api.Start))
+			powerOffUnseen(s, id)
+		}, true},
+		"it crashes without an agent": {func(s *agenttest.Site, id string) {
+			s.Inject(agenttest.AgentKill, "a")
+			s.A.QEMU.Crash(id)
+			s.Start("a")
+		}, true},
+		"it migrates, and then shuts down": {func(s *agenttest.Site, id string) {
+			migrateToB(s, id)
+			s.B.QEMU.PowerOff(id)
+		}, false},
+		"it migrates, is started, and then shuts down": {func(s *agenttest.Site, id string) {
+			migrateToB(s, id)
+			s.Must(s.B.Do("web", api.Start))
+			s.B.QEMU.PowerOff(id)
+		}, true},
+		"it boots anew, and then shuts down": {func(s *agenttest.Site, id string) {
+			s.A.QEMU.Crash(id)
+			time.Sleep(time.Minute)
+			s.A.QEMU.PowerOff(id)
+		}, true},
 		"it crashes":          {func(s *agenttest.Site, id string) { s.A.QEMU.Crash(id) }, true},
 		"it is stopped again": {func(s *agenttest.Site, _ string) { s.Must(s.A.Do("web", api.Stop)) }, false},
 	} {
@@ -130,6 +166,28 @@ func TestWhatFollowsAnInterruptedStop(t *testing.T) {
 				v := s.A.Show("web")
 				if isExecuting != c.runsNow || v.Run != c.runsNow {
 					t.Errorf("the guest is %s, and is meant to run: %t", v.State, v.Run)
+				}
+			})
+		})
+	}
+}
+
+func TestInterruptedStopLastsAsLongAsTheGuestsMemory(t *testing.T) {
+	for level, runsNow := range map[string]bool{specs.ProtectResume: false, specs.ProtectRestart: true} {
+		t.Run(level, func(t *testing.T) {
+			agenttest.WithSite(t, 3, func(t *testing.T, s *agenttest.Site) {
+				id := runDeaf(s, level)
+				partner := s.Agent(s.A.Peers.PartnerOf(id))
+				interrupt(s, api.Stop, "client interrupted")
+				time.Sleep(5 * time.Second)
+
+				s.Inject(agenttest.PowerCut, "a")
+				time.Sleep(time.Minute)
+				partner.QEMU.PowerOff(id)
+				time.Sleep(10 * time.Second)
+				_, isExecuting := s.QEMU.Execution(id)
+				if isExecuting != runsNow {
+					t.Errorf("the guest executes: %t", isExecuting)
 				}
 			})
 		})
