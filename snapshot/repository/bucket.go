@@ -111,7 +111,7 @@ func NewS3Backend(options S3BackendOptions) (*S3Backend, error) {
 	b.options = minio.Options{
 		Creds:     credentials.NewStaticV4(options.AccessKey, options.SecretKey, options.SessionToken),
 		Secure:    u.Scheme == "https",
-		Transport: notFoundChecker{transport},
+		Transport: proxyChecker{transport},
 		// Disable minio's own retries. A retry would rewind a request body that the previous
 		// attempt's connection may still be reading.
 		MaxRetries: 1,

@@ -108,6 +108,34 @@ func TestNotFoundFromTheServer(t *testing.T) {
 	}
 }
 
+func TestForbiddenFromAProxy(t *testing.T) {
+	t.Parallel()
+	s := newS3Server(t)
+	b := s.bucket(t)
+	b.attempts = 2
+	must(t, b.InitLayout(t.Context(), nil))
+
+	for _, page := range []string{"", "Forbidden", "<html><body><h1>403 Forbidden</h1></body></html>"} {
+		s.answerWith(100, http.StatusForbidden, page)
+		_, getErr := b.Get(t.Context(), "packs/1", 0, 1)
+		for _, err := range []error{getErr, b.Put(t.Context(), "packs/1", []byte{1}), b.Remove(t.Context(), "packs/1"), b.InitLayout(t.Context(), nil)} {
+			if !errors.Is(err, ErrUnreachable) || strings.Contains(err.Error(), "access key") || !strings.Contains(err.Error(), "proxy") {
+				t.Errorf("with the page %q: %v", page, err)
+			}
+		}
+	}
+
+	s.setIntercept(func(w http.ResponseWriter, _ *http.Request) bool {
+		w.Header().Set("X-Amz-Request-Id", "1")
+		w.WriteHeader(http.StatusForbidden)
+		return true
+	})
+	err := b.Put(t.Context(), "packs/1", []byte{1})
+	if err == nil || !strings.Contains(err.Error(), "access key") {
+		t.Errorf("from a server that sends no error document: %v", err)
+	}
+}
+
 const storageCapMessage = "Cannot upload files, storage cap exceeded."
 
 func TestBucketAtACap(t *testing.T) {
@@ -139,22 +167,26 @@ func TestBucketAtACap(t *testing.T) {
 	}
 }
 
-func TestBucketAtItsStorageCapCanBeChecked(t *testing.T) {
+func TestBucketThatRefusesUploadsCanBeChecked(t *testing.T) {
 	t.Parallel()
-	s := newS3Server(t)
-	r := got(Init(t.Context(), s.bucket(t), Options{}))(t)
-	s.setIntercept(func(w http.ResponseWriter, request *http.Request) bool {
-		if request.Method != http.MethodPut {
-			return false
-		}
-		w.WriteHeader(http.StatusForbidden)
-		_, _ = io.WriteString(w, s3Error("AccessDenied", storageCapMessage))
-		return true
-	})
+	for reason, page := range map[string]string{"a storage cap": s3Error("AccessDenied", storageCapMessage), "a proxy": "Forbidden"} {
+		s := newS3Server(t)
+		b := s.bucket(t)
+		b.attempts = 2
+		r := got(Init(t.Context(), b, Options{}))(t)
+		s.setIntercept(func(w http.ResponseWriter, request *http.Request) bool {
+			if request.Method != http.MethodPut {
+				return false
+			}
+			w.WriteHeader(http.StatusForbidden)
+			_, _ = io.WriteString(w, page)
+			return true
+		})
 
-	result, err := r.Check(t.Context(), true)
-	if err != nil || !result.ReadOnly {
-		t.Errorf("the check has the result %+v: %v", result, err)
+		result, err := r.Check(t.Context(), true)
+		if err != nil || !result.ReadOnly {
+			t.Errorf("with %s, the check has the result %+v: %v", reason, result, err)
+		}
 	}
 }
 

@@ -3,27 +3,39 @@ package repository
 import (
 	"bytes"
 	"encoding/xml"
-	"errors"
+	"fmt"
 	"io"
+	"io/fs"
 	"net/http"
 
 	"github.com/minio/minio-go/v7"
 )
 
-var errNotFromS3 = errors.New("the answer 404 Not Found does not come from an S3 server; check the URL, and any proxy in front of the server")
-
-// maxErrorDocument is how much of a 404's body is read.
+// maxErrorDocument is how much of an error's body is read.
 const maxErrorDocument = 64 << 10
 
-// notFoundChecker turns a 404 that the S3 server has not sent into a failure of the network. A reverse proxy answers
-// so while it has no route to the server, and minio would report a missing file or bucket.
-type notFoundChecker struct {
+// proxyError is the status of an answer that the S3 server has not sent.
+type proxyError int
+
+func (status proxyError) Error() string {
+	return fmt.Sprintf("the answer %d %s does not come from an S3 server; check the URL, and any proxy in front of the server",
+		int(status), http.StatusText(int(status)))
+}
+
+// Is lets a repository be checked behind a proxy that only allows reading.
+func (status proxyError) Is(target error) bool {
+	return status == http.StatusForbidden && target == fs.ErrPermission
+}
+
+// proxyChecker turns a 403 or 404 that the S3 server has not sent into a failure of the network. A proxy answers so if it
+// has no route to the server or blocks the request, and minio would report a refused key, or a missing file or bucket.
+type proxyChecker struct {
 	next http.RoundTripper
 }
 
-func (c notFoundChecker) RoundTrip(request *http.Request) (*http.Response, error) {
+func (c proxyChecker) RoundTrip(request *http.Request) (*http.Response, error) {
 	response, err := c.next.RoundTrip(request)
-	if err != nil || response.StatusCode != http.StatusNotFound {
+	if err != nil || (response.StatusCode != http.StatusForbidden && response.StatusCode != http.StatusNotFound) {
 		return response, err
 	}
 
@@ -32,25 +44,28 @@ func (c notFoundChecker) RoundTrip(request *http.Request) (*http.Response, error
 	if err != nil {
 		return nil, err
 	}
-	if !isNotFoundFromS3(request.Method, response.Header, body) {
-		return nil, errNotFromS3
+	if !isFromS3(request.Method, response, body) {
+		return nil, proxyError(response.StatusCode)
 	}
 
 	response.Body = io.NopCloser(bytes.NewReader(body))
 	return response, nil
 }
 
-func isNotFoundFromS3(method string, header http.Header, body []byte) bool {
+func isFromS3(method string, response *http.Response, body []byte) bool {
 	var answer minio.ErrorResponse
 	_ = xml.Unmarshal(body, &answer) // anything but an error document leaves the code empty
+	hasRequestID := response.Header.Get("X-Amz-Request-Id") != ""
 
 	switch {
+	case response.StatusCode == http.StatusForbidden:
+		return answer.Code != "" || hasRequestID
 	case answer.Code == minio.NoSuchBucket:
 		return true
 	case method == http.MethodPut: // an upload needs no file
 		return false
 	case len(body) == 0:
-		return header.Get("X-Amz-Request-Id") != ""
+		return hasRequestID
 	}
 	return answer.Code == minio.NoSuchKey
 }
