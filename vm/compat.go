@@ -193,8 +193,7 @@ func NewInstalledQEMU(program string) *InstalledQEMU { return &InstalledQEMU{pro
 // installedTPMFiles returns the paths of swtpm and of libtpms, which defines the format of a TPM's state.
 func installedTPMFiles() []string {
 	program, _ := exec.LookPath("swtpm")
-	multiarch, _ := filepath.Glob("/usr/lib/*-linux-gnu/libtpms.so.0") // the pattern is valid
-	return append(multiarch, "/usr/lib64/libtpms.so.0", program)
+	return append(libTPMSPaths(), program)
 }
 
 // DeviceStateCompatFingerprint returns a string that changes whenever this host's ability to load a

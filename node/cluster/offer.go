@@ -27,7 +27,7 @@ func (p *Peers) Offer() specs.Offer {
 
 // Shortfall returns what a guest that is on this node would miss on another.
 func (p *Peers) Shortfall(spec specs.Spec, node string) specs.Shortfall {
-	return p.Info(node).Offer.ShortfallFor(spec, p.Offer().NeedsOf(spec), node)
+	return p.Info(node).Offer.ShortfallAfterMove(spec, p.Offer(), node)
 }
 
 // PartnerLacks describes what a guest that is on this node would miss on its partner, or returns "". Only the partner can

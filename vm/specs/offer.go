@@ -14,6 +14,8 @@ type Offer struct {
 	NoKVM       string `msgpack:"no_kvm,omitempty"`
 	NoTPM       string `msgpack:"no_tpm,omitempty"`
 	NoNICFilter string `msgpack:"no_nic_filter,omitempty"`
+	// LibTPMS is N for libtpms 0.N, or 0 if that is unknown. The format of a TPM's state changes only with N.
+	LibTPMS int `msgpack:"libtpms,omitempty"`
 }
 
 // Link is an interface to which a NIC can be attached.
@@ -82,7 +84,7 @@ func (o Offer) NeedsOf(s Spec) (needs NICNeeds) {
 // Shortfall is something that a guest would miss on a host. The zero value means nothing.
 type Shortfall struct {
 	Text string
-	// PreventsStart is not set if the guest would run, and lose some of its traffic. That is better than not running.
+	// PreventsStart is not set if the guest may run, although it might lose some of its traffic. That is better than not running.
 	PreventsStart bool
 }
 
@@ -114,6 +116,19 @@ func (o Offer) ShortfallFor(s Spec, needs NICNeeds, node string) Shortfall {
 		}
 	}
 	return Shortfall{}
+}
+
+// ShortfallAfterMove is ShortfallFor a guest that comes from the host with the offer from.
+func (o Offer) ShortfallAfterMove(s Spec, from Offer, node string) Shortfall {
+	shortfall := o.ShortfallFor(s, from.NeedsOf(s), node)
+	hasOlderLibTPMS := o.LibTPMS != 0 && o.LibTPMS < from.LibTPMS
+	if shortfall.PreventsStart || !s.HasTPM() || !hasOlderLibTPMS {
+		return shortfall
+	}
+
+	// Whether it can depends on the state's profile, so a partner with that release is still better than none.
+	return Shortfall{Text: fmt.Sprintf("the guest may not start there, because libtpms 0.%d cannot read every TPM state of libtpms 0.%d: "+
+		"upgrade libtpms on node %s", o.LibTPMS, from.LibTPMS, node)}
 }
 
 // raiseAdvice says how to give the link of a node an MTU.

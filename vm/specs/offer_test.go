@@ -41,3 +41,22 @@ func TestShortfall(t *testing.T) {
 		}
 	}
 }
+
+func TestOlderLibTPMS(t *testing.T) {
+	for name, c := range map[string]struct {
+		hasTPM      bool
+		here, there int
+		isLacking   bool
+	}{
+		"older":           {true, 10, 9, true},
+		"the same":        {true, 9, 9, false},
+		"newer":           {true, 9, 10, false},
+		"an unknown host": {true, 10, 0, false},
+		"no TPM":          {false, 10, 9, false},
+	} {
+		got := Offer{LibTPMS: c.there}.ShortfallAfterMove(Spec{TPM: &c.hasTPM}, Offer{LibTPMS: c.here}, "b")
+		if strings.Contains(got.Text, "upgrade libtpms on node b") != c.isLacking || got.PreventsStart {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+}

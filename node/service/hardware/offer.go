@@ -26,6 +26,7 @@ func (s *Service) WatchOffer(ctx context.Context) {
 		}
 		offer.NoKVM = describeLack(s.prerequisites(specs.Spec{Accel: specs.AccelKVM}))
 		offer.NoTPM = describeLack(s.prerequisites(specs.Spec{TPM: new(true)}))
+		offer.LibTPMS = vm.InstalledLibTPMS()
 		if !canFilter { // the kernel does not take that back
 			offer.NoNICFilter = describeLack(network.CheckNICFilterSupport())
 			canFilter = offer.NoNICFilter == ""

@@ -119,17 +119,16 @@ func (t *grown) placementHost(r placementRequest, node string) placement.Host {
 	return placement.Host{Name: node, Capacity: admission.PlacementResources(t.capacity.OfHost(node).Capacity), Load: info.Load, Unfit: t.whyUnfit(r, node)}
 }
 
-// withoutShortfall marks the hosts as unfit whose network offers the guest less than its owner's.
+// withoutShortfall marks the hosts as unfit that offer the guest less than its owner does.
 func (t *grown) withoutShortfall(r placementRequest, hosts []placement.Host) []placement.Host {
 	offer := t.Peers.Offer()
 	if r.owner != "" && r.owner != t.Node {
 		offer = t.Peers.Info(r.owner).Offer
 	}
-	needs := offer.NeedsOf(r.spec)
 
 	hosts = slices.Clone(hosts)
 	for i, host := range hosts {
-		hosts[i].Unfit = cmp.Or(host.Unfit, t.Peers.Info(host.Name).Offer.ShortfallFor(r.spec, needs, host.Name).Text)
+		hosts[i].Unfit = cmp.Or(host.Unfit, t.Peers.Info(host.Name).Offer.ShortfallAfterMove(r.spec, offer, host.Name).Text)
 	}
 	return hosts
 }
