@@ -150,28 +150,46 @@ func TestDamagedCheckpointMemoryIsCopiedAgain(t *testing.T) {
 }
 
 func TestOwnerGetsItsGuestBackFromAReplicaDamagedDuringTheTakeover(t *testing.T) {
-	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
-		replica := createWithReplica(t, s)
-		s.Inject(agenttest.PowerCut, "a")
-		time.Sleep(10 * time.Second)
-		s.OnStep(func(step agenttest.Step) *agenttest.Fault {
-			if step.Host == "b" && strings.Contains(step.Subject, "ha.OwnershipClaim") {
-				_ = damages["emptied"](replica) // the refusal below shows it
-			}
-			return nil
-		})
-		_, err := s.B.Client.Act(t.Context(), "db", api.Start, 0)
-		s.OnStep(nil)
-		if err == nil || !strings.Contains(err.Error(), "switch this host off, and promote the guest there") {
-			t.Fatalf("the start returns %v", err)
-		}
+	for name, hosts := range map[string]int{"pair": 2, "three hosts": 3} {
+		t.Run(name, func(t *testing.T) {
+			agenttest.WithSite(t, hosts, func(t *testing.T, s *agenttest.Site) {
+				replica := createWithReplica(t, s)
+				s.Inject(agenttest.PowerCut, "a")
+				time.Sleep(10 * time.Second)
+				s.OnStep(func(step agenttest.Step) *agenttest.Fault {
+					if step.Host == "b" && strings.Contains(step.Subject, "ha.OwnershipClaim") {
+						_ = damages["emptied"](replica) // the refusal below shows it
+					}
+					return nil
+				})
+				_, err := s.B.Client.Act(t.Context(), "db", api.Start, 0)
+				s.OnStep(nil)
+				if err == nil || !strings.Contains(err.Error(), "switch this host off, and promote the guest there") {
+					t.Fatalf("the start returns %v", err)
+				}
 
-		s.Start("a")
-		time.Sleep(time.Minute)
-		s.Inject(agenttest.PowerCut, "b")
-		time.Sleep(10 * time.Second)
-		_, err = s.A.Power.Promote(t.Context(), "db", true)
-		s.Must(err)
-		wantGuestData(t, s.A.Show("db").Disks[0].Path)
-	})
+				s.Start("a")
+				time.Sleep(time.Minute)
+				_, err = s.B.Client.Migrate(t.Context(), "db", api.MigrationOptions{To: "a"}, agenttest.IgnoreProgress)
+				if err == nil {
+					t.Error("the damaged replica has migrated")
+				}
+
+				s.Inject(agenttest.PowerCut, "b")
+				time.Sleep(10 * time.Second)
+				_, err = s.A.Power.Promote(t.Context(), "db", true)
+				s.Must(err)
+				wantGuestData(t, s.A.Show("db").Disks[0].Path)
+
+				s.Start("b")
+				time.Sleep(time.Minute)
+				v := s.A.Show("db")
+				if v.Owner != "a" || !v.Redundancy.ReplicaCurrent {
+					t.Errorf("the owner is %s, with %+v", v.Owner, v.Redundancy)
+				}
+				wantGuestData(t, v.Disks[0].Path)
+				wantGuestData(t, replica)
+			})
+		})
+	}
 }
