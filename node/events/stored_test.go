@@ -14,6 +14,7 @@ func TestStoredEventsOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkSt
 
 func checkStoredEvents(t *testing.T, release releasetest.Release) {
 	db := release.Open(t, "a/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
+	releasetest.WholeLog(t, db, "events", eventLog)
 	stored, err := NewJournal(db, "a", slog.New(slog.DiscardHandler), func(Event) {}).EventsAfter(0)
 	if err != nil {
 		t.Fatal(err)
@@ -29,6 +30,9 @@ func checkStoredEvents(t *testing.T, release releasetest.Release) {
 		}
 	}
 	want := map[releasetest.Release][]string{
+		releasetest.V010: {"till", "bank", "web"},
+		releasetest.V020: {"till", "bank", "web", "scrap", "own"},
+		releasetest.V030: {"till", "bank", "web", "scrap", "own", "cache"},
 		releasetest.V040: {"till", "books", "web"},
 		releasetest.V050: {"till", "books", "web", "bank", "scrap", "scrap"}, // the last one by a restore
 	}

@@ -8,7 +8,9 @@ import (
 	"vmctl/store/releasetest"
 )
 
-func TestStoredPoolsOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredPools) }
+func TestStoredPoolsOfTheRelease(t *testing.T) {
+	releasetest.Since(t, releasetest.V030, checkStoredPools)
+}
 
 func checkStoredPools(t *testing.T, release releasetest.Release) {
 	db := release.Open(t, "a/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})

@@ -2,10 +2,12 @@ package records
 
 import (
 	"encoding/hex"
+	"path/filepath"
 	"slices"
 	"testing"
 
 	"vmctl/node/operation"
+	"vmctl/node/replication/replica"
 	"vmctl/store"
 	"vmctl/store/releasetest"
 	"vmctl/vm/specs"
@@ -14,23 +16,74 @@ import (
 func TestStoredRecordsOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredRecords) }
 
 func checkStoredRecords(t *testing.T, release releasetest.Release) {
-	for _, host := range []string{"a", "b", "hq"} {
+	for _, host := range release.Nodes() {
+		if host == "y" { // it has no guest
+			continue
+		}
 		db := release.Open(t, host+"/vmctl.db", store.Options{Schema: Schema, Features: Features})
 		releasetest.WholeTable(t, db, "guests", Guests)
 		releasetest.WholeTable(t, db, "leases", Leases)
-		releasetest.WholeTable(t, db, "pair-settings", SharedSettings)
+		if host != "hq" { // where no guest has run
+			releasetest.WholeTable(t, db, "places", LocalStates)
+		}
+		if release.IsSince(releasetest.V040) {
+			releasetest.WholeTable(t, db, "pair-settings", SharedSettings)
+		}
 	}
 
 	db := release.Open(t, "a/vmctl.db", store.Options{Schema: Schema, Features: Features})
 	releasetest.WholeTable(t, db, "shared", ClusterConfig)
-	releasetest.WholeTable(t, db, "backups", Backups)
-	releasetest.WholeTable(t, db, "places", LocalStates)
-	releasetest.WholeTable(t, db, "snapshots", SnapshotCopies)
-	releasetest.WholeTable(t, db, "own-settings", localSettings)
-	releasetest.WholeTable(t, db, "setting-writer", writerIDs)
+	if release.IsSince(releasetest.V020) {
+		releasetest.WholeTable(t, db, "pair-settings", SharedSettings)
+		releasetest.WholeTable(t, db, "backups", Backups)
+		releasetest.WholeTable(t, db, "snapshots", SnapshotCopies)
+	}
+	if release.IsSince(releasetest.V030) {
+		releasetest.WholeTable(t, db, "own-settings", localSettings)
+	}
+	if release.IsSince(releasetest.V040) {
+		releasetest.WholeTable(t, db, "setting-writer", writerIDs)
+	}
 }
 
-func TestStoredOperationsOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredOperations) }
+func TestStoredGrownClusterOfTheRelease(t *testing.T) {
+	db := releasetest.V030.Open(t, "z/vmctl.db", store.Options{Schema: Schema, Features: Features})
+	releasetest.WholeTable(t, db, "pairs", PairConfigs)
+	releasetest.WholeTable(t, db, "floors", SeatFloors)
+}
+
+// TestStoredCheckpointsOfTheRelease opens the replica of bank after its host has lost power.
+func TestStoredCheckpointsOfTheRelease(t *testing.T) {
+	releasetest.Between(t, releasetest.V010, releasetest.V030, func(t *testing.T, release releasetest.Release) {
+		id := release.Shown(t, "uuid-bank")
+		config := replica.Config{Dir: filepath.Join(release.GuestDir(t, "b", "bank"), "replica"), RAMDir: t.TempDir(), Name: id, BootID: "next"}
+		r, err := replica.Open(t.Context(), config)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer r.Close()
+
+		status, err := r.Status(t.Context())
+		if err != nil || status.Sequence == 0 || status.RunState != "running" || status.InvalidReason != "" {
+			t.Errorf("the replica has the status %+v: %v", status, err)
+		}
+	})
+}
+
+func TestStoredMetadataFilesOfTheRelease(t *testing.T) {
+	releasetest.Between(t, releasetest.V020, releasetest.V030, func(t *testing.T, release releasetest.Release) {
+		db := release.Open(t, "b/vmctl.db", store.Options{Schema: Schema, Features: Features})
+		file, err := ReadGuestMetadataFile(release.GuestDir(t, "b", "bank"))
+		record := releasetest.WholeTable(t, db, "guests", Guests)[file.UUID]
+		if err != nil || !file.IsReplicaOfPeersGuest() || HardwareDiffers(file.Spec, record.Spec) {
+			t.Errorf("the file of bank has %+v: %v", file, err)
+		}
+	})
+}
+
+func TestStoredOperationsOfTheRelease(t *testing.T) {
+	releasetest.Since(t, releasetest.V040, checkStoredOperations)
+}
 
 func checkStoredOperations(t *testing.T, release releasetest.Release) {
 	db := release.Open(t, "a/vmctl.db", store.Options{Schema: Schema, Features: Features})

@@ -19,7 +19,8 @@ func checkStoredPins(t *testing.T, release releasetest.Release) {
 	}
 
 	for _, enrolled := range releasetest.WholeTable(t, db, "clusters", clusterTable) {
-		if enrolled.Name != "shop" || len(enrolled.Pins) != 2 || !enrolled.Pins.IsComplete() {
+		hasPins := len(enrolled.Pins) == 2 && enrolled.Pins.IsComplete()
+		if enrolled.Name != "shop" || hasPins != release.IsSince(releasetest.V040) {
 			t.Errorf("cluster %s has the pins %+v", enrolled.Name, enrolled.Pins)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -23,16 +24,55 @@ type Release string
 
 // The recorded releases.
 const (
+	V010 Release = "0.1.0"
+	V020 Release = "0.2.0"
+	V030 Release = "0.3.0"
 	V040 Release = "0.4.0"
 	V050 Release = "0.5.0"
 )
 
+var releases = []Release{V010, V020, V030, V040, V050}
+
 // ForEach runs a subtest for each recorded release.
 func ForEach(t *testing.T, test func(t *testing.T, release Release)) {
 	t.Helper()
-	for _, release := range []Release{V040, V050} {
+	Between(t, V010, releases[len(releases)-1], test)
+}
+
+// Since runs a subtest for first and each later release.
+func Since(t *testing.T, first Release, test func(t *testing.T, release Release)) {
+	t.Helper()
+	Between(t, first, releases[len(releases)-1], test)
+}
+
+// Between runs a subtest for each release from first to last.
+func Between(t *testing.T, first, last Release, test func(t *testing.T, release Release)) {
+	t.Helper()
+	for _, release := range releases[slices.Index(releases, first) : slices.Index(releases, last)+1] {
 		t.Run(string(release), func(t *testing.T) { test(t, release) })
 	}
+}
+
+// IsSince reports whether r is first or a later release.
+func (r Release) IsSince(first Release) bool {
+	return slices.Index(releases, r) >= slices.Index(releases, first)
+}
+
+// Nodes returns the hosts that have a file vmctl.db.
+func (r Release) Nodes() []string {
+	switch {
+	case r.IsSince(V040):
+		return []string{"a", "b", "hq"}
+	case r == V030:
+		return []string{"a", "b", "x", "y", "z"}
+	}
+	return []string{"a", "b"}
+}
+
+// GuestDir returns a new copy of a guest's directory on a host. Its last element is the guest's UUID.
+func (r Release) GuestDir(t testing.TB, host, guest string) string {
+	t.Helper()
+	return r.Path(t, host+"/guests/"+r.Shown(t, "uuid-"+guest))
 }
 
 // Path returns a new copy of a file or directory of the release, such as hq/dr.
@@ -51,7 +91,8 @@ func (r Release) Path(t testing.TB, name string) string {
 			break
 		}
 		must(t, err)
-		if header.Typeflag != tar.TypeReg || !strings.HasPrefix(header.Name, name) {
+		isFile := header.Typeflag == tar.TypeReg || header.Typeflag == tar.TypeGNUSparse
+		if !isFile || !strings.HasPrefix(header.Name, name) {
 			continue
 		}
 

@@ -22,6 +22,40 @@ func WholeTable[T any](t testing.TB, db *store.DB, name string, table store.Tabl
 	return read
 }
 
+// WholeLog is like WholeTable for a log, whose entries it returns oldest first.
+func WholeLog[T any](t testing.TB, db *store.DB, name string, log store.Log[T]) []T {
+	t.Helper()
+	read := entriesOf(t, db, log)
+	stored := entriesOf(t, db, store.NewLog[msgpack.RawMessage](name))
+	if len(stored) == 0 {
+		t.Errorf("the release has stored nothing as %s", name)
+	}
+	for i := range stored {
+		WholeValue(t, name, stored[i], read[i])
+	}
+	return read
+}
+
+// WholeValue fails the test unless read has every value of the msgpack record from which it was decoded.
+func WholeValue(t testing.TB, name string, stored msgpack.RawMessage, read any) {
+	t.Helper()
+	for _, value := range lostValues(t, stored, read) {
+		t.Errorf("the current version loses %s%s", name, value)
+	}
+}
+
+func entriesOf[T any](t testing.TB, db *store.DB, log store.Log[T]) (values []T) {
+	t.Helper()
+	must(t, db.View(func(tx *store.Tx) error {
+		entries, err := log.EntriesAfter(tx, 0, 0)
+		for _, entry := range entries {
+			values = append(values, entry.Value)
+		}
+		return err
+	}))
+	return values
+}
+
 // WholeSettings is like WholeTable for the settings of a kind, which all reads.
 func WholeSettings[T any](t testing.TB, db *store.DB, kind string, all func() (map[string]T, error)) map[string]T {
 	t.Helper()

@@ -37,7 +37,9 @@ func openRelease(t *testing.T, release releasetest.Release, host, held string) (
 	return s, db
 }
 
-func TestStoredDialingSiteOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredDialingSite) }
+func TestStoredDialingSiteOfTheRelease(t *testing.T) {
+	releasetest.Since(t, releasetest.V040, checkStoredDialingSite)
+}
 
 func checkStoredDialingSite(t *testing.T, release releasetest.Release) {
 	for _, host := range []string{"a", "b"} {
@@ -51,7 +53,7 @@ func checkStoredDialingSite(t *testing.T, release releasetest.Release) {
 }
 
 func TestStoredAcceptingSiteOfTheRelease(t *testing.T) {
-	releasetest.ForEach(t, checkStoredAcceptingSite)
+	releasetest.Since(t, releasetest.V040, checkStoredAcceptingSite)
 }
 
 func checkStoredAcceptingSite(t *testing.T, release releasetest.Release) {

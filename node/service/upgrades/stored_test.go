@@ -12,7 +12,9 @@ import (
 	"vmctl/store/releasetest"
 )
 
-func TestStoredPlanOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredPlan) }
+func TestStoredPlanOfTheRelease(t *testing.T) {
+	releasetest.Since(t, releasetest.V040, checkStoredPlan)
+}
 
 func checkStoredPlan(t *testing.T, release releasetest.Release) {
 	stages := map[releasetest.Release][]string{

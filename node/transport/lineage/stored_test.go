@@ -8,7 +8,9 @@ import (
 	"vmctl/store/releasetest"
 )
 
-func TestStoredLineageOfTheRelease(t *testing.T) { releasetest.ForEach(t, checkStoredLineage) }
+func TestStoredLineageOfTheRelease(t *testing.T) {
+	releasetest.Since(t, releasetest.V040, checkStoredLineage)
+}
 
 func checkStoredLineage(t *testing.T, release releasetest.Release) {
 	db := release.Open(t, "a/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
