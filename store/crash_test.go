@@ -44,7 +44,7 @@ func crashChild(path string) {
 
 var (
 	crashLog    = NewLog[string]("crash")
-	crashSchema = []SchemaMigration{{"first", func(tx *Tx) error { _, err := crashWrite(tx); return err }}}
+	crashSchema = []SchemaMigration{{Name: "first", Run: func(tx *Tx) error { _, err := crashWrite(tx); return err }}}
 )
 
 // crashWrite appends one log entry and writes the same number to two table rows.

@@ -29,8 +29,7 @@ type Options struct {
 	// LockTimeout is how long to wait for another process to release the file. Zero means 2 s; a
 	// negative value means no wait.
 	LockTimeout time.Duration
-	// Schema lists every migration, oldest first; its length is the schema version. Append only,
-	// never reorder.
+	// Schema lists every migration, oldest first. Append only, never reorder.
 	Schema []SchemaMigration
 	// Features lists the features that this program knows; see Tx.RequireFeature.
 	Features []string

@@ -111,7 +111,7 @@ func TestConcurrentCreation(t *testing.T) {
 	var all sync.WaitGroup
 	for i := range 8 {
 		all.Go(func() {
-			db, err := Open(path, Options{LockTimeout: 30 * time.Second, Schema: []SchemaMigration{{"add", func(tx *Tx) error {
+			db, err := Open(path, Options{LockTimeout: 30 * time.Second, Schema: []SchemaMigration{{Name: "add", Run: func(tx *Tx) error {
 				_, err := guests.Create(tx, "by migration", guest{})
 				return err
 			}}}})
@@ -126,7 +126,7 @@ func TestConcurrentCreation(t *testing.T) {
 		})
 	}
 	all.Wait()
-	db := openTest(t, path, SchemaMigration{"add", nil})
+	db := openTest(t, path, SchemaMigration{Name: "add", Run: nil})
 	if n := len(contents(t, db)); n != 9 {
 		t.Errorf("%d rows, want 9", n)
 	}

@@ -18,6 +18,7 @@
 //   - Open validates the file with a reader that cannot crash (see verify) before bbolt, which
 //     trusts what it maps, touches it.
 //   - A file with a newer schema is rejected and left byte for byte unchanged.
+//   - Each migration runs once and in order, whenever the power fails.
 //
 // # Transactions
 //

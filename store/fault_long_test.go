@@ -13,7 +13,7 @@ import (
 // If all I/O fails from any system call of Open onward, the next Open succeeds and no data is lost.
 func TestOpenFailsAtEveryCall(t *testing.T) {
 	t.Parallel()
-	schema := []SchemaMigration{{"one", largeChange}, {"two", largeChange}}
+	schema := []SchemaMigration{{Name: "one", Run: largeChange}, {Name: "two", Run: largeChange}}
 	for name, prepare := range map[string]func(*testing.T, string){
 		"new file": func(*testing.T, string) {},
 		"old file": func(t *testing.T, path string) {

@@ -121,7 +121,7 @@ func TestFullDiskBeforeAMigration(t *testing.T) {
 		t.Fatal(err)
 	}
 	filler := fill(t, dir)
-	schema := []SchemaMigration{{"one", largeChange}}
+	schema := []SchemaMigration{{Name: "one", Run: largeChange}}
 	_, err = Open(path, Options{Schema: schema})
 	wantErr(t, err, ErrFull, "test.db.v0.bak")
 	if after, err := os.ReadFile(path); err != nil || !reflect.DeepEqual(before, after) {

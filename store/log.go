@@ -112,6 +112,29 @@ func (l Log[T]) Trim(tx *Tx, keepNewest int) (removed int, _ error) {
 	return len(old), nil
 }
 
+// Rewrite lets change modify the entry with the given sequence number, which must exist. It is for migrations.
+func (l Log[T]) Rewrite(tx *Tx, seq uint64, change func(*T) error) error {
+	b, err := tx.write(l.bucket)
+	if err != nil {
+		return err
+	}
+	key := seqKey(seq)
+	e, err := l.entry(key, b.Get(key))
+	if err != nil {
+		return err
+	}
+
+	err = change(&e.Value)
+	if err != nil {
+		return err
+	}
+	record, err := encodeRecord(l.bucket, key, stamp{revision: seq}, e.Value)
+	if err != nil {
+		return err
+	}
+	return b.Put(key, record)
+}
+
 // Remove deletes the entry with the given sequence number, if it exists.
 func (l Log[T]) Remove(tx *Tx, seq uint64) error {
 	b, err := tx.write(l.bucket)

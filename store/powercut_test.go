@@ -53,12 +53,46 @@ func (m image) clone() image { return image{bytes.Clone(m.data), m.size} }
 func TestPowerCut(t *testing.T) {
 	t.Parallel()
 	r := record(t)
-	random := rand.New(rand.NewPCG(1, 2))
 	path := filepath.Join(memoryDir(t), "cut.db")
-	durable, synced, acked, images := r.base.clone(), 0, 0, 0
+	acked, images := r.cutEverywhere(func(m image, acked int, what string) { r.check(t, path, m, acked, what) })
+	t.Logf("%d calls, %d transactions, %d images", len(r.events), acked, images)
+	if acked < 20 || images < 1000 {
+		t.Error("too few transactions or images to prove anything")
+	}
+}
+
+// After a power cut at any system call of an upgrade, the next start completes it. A step that ran twice would fail.
+func TestPowerCutDuringMigrations(t *testing.T) {
+	t.Parallel()
+	schema := []SchemaMigration{compatibleStep("1"), compatibleStep("2"), compatibleStep("3")}
+	path := filepath.Join(memoryDir(t), "cut.db")
+	r := newRecording(t, path)
+	interpose(t, r.decide, func() { closeTest(t, openTest(t, path, schema...)) })
+
+	_, images := r.cutEverywhere(func(m image, _ int, what string) {
+		m.writeTo(t, path)
+		db, err := Open(path, Options{Schema: schema})
+		if err != nil {
+			t.Fatalf("%s: %v", what, err)
+		}
+		if got := keys(t, db); got != "1 2 3 seed" {
+			t.Errorf("%s: rows %s", what, got)
+		}
+		closeTest(t, db)
+	})
+	if images < 100 {
+		t.Errorf("%d images are too few to prove anything", images)
+	}
+}
+
+// cutEverywhere visits the images that a power cut can leave, with the number of transactions acknowledged by then.
+func (r *recording) cutEverywhere(visit func(m image, acked int, what string)) (acked, images int) {
+	random := rand.New(rand.NewPCG(1, 2))
+	durable, synced := r.base.clone(), 0
 	check := func(m image, format string, args ...any) {
-		if images++; !underRace || images%7 == 0 {
-			r.check(t, path, m, acked, fmt.Sprintf(format, args...))
+		images++
+		if !underRace || images%7 == 0 {
+			visit(m, acked, fmt.Sprintf(format, args...))
 		}
 	}
 	for i, e := range r.events {
@@ -96,9 +130,16 @@ func TestPowerCut(t *testing.T) {
 			synced = i + 1
 		}
 	}
-	t.Logf("%d calls, %d transactions, %d images", len(r.events), acked, images)
-	if acked < 20 || images < 1000 {
-		t.Error("too few transactions or images to prove anything")
+	return acked, images
+}
+
+func (m image) writeTo(t *testing.T, path string) {
+	t.Helper()
+	if err := os.WriteFile(path, m.data, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Truncate(path, m.size); err != nil {
+		t.Fatal(err)
 	}
 }
 
@@ -126,12 +167,7 @@ func apply(m image, e event, keep func(s int) bool) image {
 // state or a later one.
 func (r *recording) check(t *testing.T, path string, m image, acked int, what string) {
 	t.Helper()
-	if err := os.WriteFile(path, m.data, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Truncate(path, m.size); err != nil {
-		t.Fatal(err)
-	}
+	m.writeTo(t, path)
 	db, err := Open(path, Options{})
 	if err != nil {
 		t.Fatalf("%s: %v", what, err)
@@ -156,9 +192,8 @@ func (r *recording) check(t *testing.T, path string, m image, acked int, what st
 	}
 }
 
-// record runs and records the two sessions.
-func record(t *testing.T) *recording {
-	path := filepath.Join(memoryDir(t), "recorded.db")
+// newRecording creates a store with one row, from which the recording starts.
+func newRecording(t *testing.T, path string) *recording {
 	db := openTest(t, path)
 	put(t, db, "seed", guest{})
 	r := &recording{states: []map[string]string{contents(t, db)}}
@@ -170,6 +205,13 @@ func record(t *testing.T) *recording {
 		t.Fatal(err)
 	}
 	r.base = image{data, int64(len(data))}
+	return r
+}
+
+// record runs and records the two sessions.
+func record(t *testing.T) *recording {
+	path := filepath.Join(memoryDir(t), "recorded.db")
+	r := newRecording(t, path)
 	interpose(t, r.decide, func() {
 		r.session(t, path, 0, 14)
 		// This transaction is not acknowledged itself; the next acknowledgement covers it.

@@ -11,11 +11,14 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// SchemaMigration upgrades the file by one schema version. It runs once per file, including new
-// files, in the same transaction that stores the new version number.
+// SchemaMigration converts stored data. It runs once per file, including new files, in the same
+// transaction that records that it has run.
 type SchemaMigration struct {
 	Name string // for the log, such as "split node out of guest"
 	Run  func(*Tx) error
+	// IsCompatible says that programs work with the data both before and after the migration. It then
+	// leaves the schema version alone, so that it prevents no downgrade, and it can wait while the disk is full.
+	IsCompatible bool
 }
 
 // fileFormat is the version of this package's bucket and record layout.
@@ -28,7 +31,8 @@ const featureFormat = 2
 var (
 	systemBucket = []byte("store")
 	formatKey    = []byte("format")
-	schemaKey    = []byte("schema")
+	schemaKey    = []byte("schema")   // how many migrations a program must know
+	migratedKey  = []byte("migrated") // how many have run
 	featuresKey  = []byte("features")
 )
 
@@ -47,10 +51,9 @@ func (tx *Tx) RequireFeature(name string) error {
 	return errors.Join(b.Put(featuresKey, []byte(strings.Join(features, " "))), b.Put(formatKey, []byte(strconv.Itoa(featureFormat))))
 }
 
-// upgrade rejects a file of a newer version before anything is written. For an older file, it takes
-// a backup and then runs the pending migrations.
+// upgrade rejects a file of a newer version before anything is written, and runs the pending migrations.
 func (db *DB) upgrade(schema []SchemaMigration, current meta) error {
-	version, empty, err := db.version()
+	version, migrated, empty, err := db.version()
 	if err != nil {
 		return err
 	}
@@ -61,34 +64,59 @@ func (db *DB) upgrade(schema []SchemaMigration, current meta) error {
 	if err := db.syncMetaPage(current); err != nil {
 		return err
 	}
-	if version == len(schema) {
+	if migrated >= len(schema) {
 		return nil
 	}
-	if !empty {
-		if err := db.backupTo(backupName(db.path, version)); err != nil {
-			return fmt.Errorf("before the upgrade from version %d: %w", version, err)
+
+	needsBackup := slices.ContainsFunc(schema[migrated:], func(m SchemaMigration) bool { return !m.IsCompatible })
+	if needsBackup && !empty {
+		if err := db.backupTo(backupName(db.path, migrated)); err != nil {
+			return fmt.Errorf("before the upgrade from version %d: %w", migrated, err)
 		}
 	}
-	for ; version < len(schema); version++ {
-		m := schema[version]
+
+	err = db.migrate(schema, migrated)
+	if errors.Is(err, ErrFull) && !needsBackup { // running guests depend on the agent's start
+		db.log.Warn("store: a migration waits for the next start", "error", err)
+		return nil
+	}
+	return err
+}
+
+// migrate runs the migrations after the first done ones.
+func (db *DB) migrate(schema []SchemaMigration, done int) error {
+	for ; done < len(schema); done++ {
+		m := schema[done]
 		err := db.Update(func(tx *Tx) error {
 			if err := m.Run(tx); err != nil {
 				return err
 			}
-			return setVersion(tx.bolt, version+1)
+			return tx.markMigrated(done+1, m.IsCompatible)
 		})
 		if err != nil {
-			return fmt.Errorf("%s: migration %d (%s): %w; the file remains at version %d", db.path, version+1, m.Name, err, version)
+			return fmt.Errorf("%s: migration %d (%s): %w; the file remains at version %d", db.path, done+1, m.Name, err, done)
 		}
-		db.log.Info("store: migrated", "path", db.path, "version", version+1, "migration", m.Name)
+		db.log.Info("store: migrated", "path", db.path, "version", done+1, "migration", m.Name)
 	}
 	return nil
 }
 
+func (tx *Tx) markMigrated(count int, isCompatible bool) error {
+	b, err := tx.write(systemBucket)
+	if err != nil {
+		return err
+	}
+	err = b.Put(migratedKey, []byte(strconv.Itoa(count)))
+	if err != nil || isCompatible {
+		return err
+	}
+	return setVersion(tx.bolt, count)
+}
+
 func backupName(path string, version int) string { return fmt.Sprintf("%s.v%d.bak", path, version) }
 
-// version returns the file's schema version, and whether the file has never held a table or log.
-func (db *DB) version() (version int, empty bool, err error) {
+// version returns the file's schema version, how many migrations have run, and whether the file has never held a table or log.
+func (db *DB) version() (version, migrated int, empty bool, err error) {
 	err = db.View(func(tx *Tx) error {
 		b := tx.bolt.Bucket(systemBucket)
 		if b == nil {
@@ -108,13 +136,15 @@ func (db *DB) version() (version int, empty bool, err error) {
 				return fmt.Errorf("%s has %w: it requires the feature %q; install the vmctl that wrote it", db.path, ErrSchema, feature)
 			}
 		}
+		migrated, _ = strconv.Atoi(string(b.Get(migratedKey))) // missing before the first migration
+		migrated = max(migrated, number)
 		version, empty = number, true
 		return tx.bolt.ForEach(func(bucket []byte, _ *bolt.Bucket) error {
 			empty = empty && bytes.Equal(bucket, systemBucket)
 			return nil
 		})
 	})
-	return version, empty, err
+	return version, migrated, empty, err
 }
 
 func setVersion(tx *bolt.Tx, version int) error {

@@ -11,7 +11,7 @@ import (
 
 // step returns a migration that adds a row with the migration's name.
 func step(name string) SchemaMigration {
-	return SchemaMigration{name, func(tx *Tx) error {
+	return SchemaMigration{Name: name, Run: func(tx *Tx) error {
 		_, err := guests.Create(tx, name, guest{Name: name})
 		return err
 	}}
@@ -65,11 +65,58 @@ func TestMigrations(t *testing.T) {
 	}
 }
 
+func compatibleStep(name string) SchemaMigration {
+	m := step(name)
+	m.IsCompatible = true
+	return m
+}
+
+func TestCompatibleMigrationAllowsADowngrade(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "test.db")
+	db := openTest(t, path)
+	put(t, db, "own", guest{})
+	closeTest(t, db)
+
+	// A step fails if it runs again.
+	for _, schema := range [][]SchemaMigration{{compatibleStep("1")}, nil, {compatibleStep("1")}} {
+		db = openTest(t, path, schema...)
+		if got := keys(t, db); got != "1 own" {
+			t.Errorf("rows %s", got)
+		}
+		closeTest(t, db)
+	}
+	if exists(path + ".v0.bak") {
+		t.Error("the file was backed up")
+	}
+
+	closeTest(t, openTest(t, path, compatibleStep("1"), step("2"), compatibleStep("3")))
+	closeTest(t, openTest(t, path, compatibleStep("1"), step("2")))
+	_, err := Open(path, Options{Schema: []SchemaMigration{compatibleStep("1")}})
+	wantErr(t, err, ErrSchema, "version 2", "test.db.v1.bak")
+	if !exists(path + ".v1.bak") {
+		t.Error("the backup that the error names is missing")
+	}
+}
+
+func TestCompatibleMigrationWaitsWhileTheDiskIsFull(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "test.db")
+	full := SchemaMigration{Name: "1", Run: func(*Tx) error { return ErrFull }, IsCompatible: true}
+	closeTest(t, openTest(t, path, full, compatibleStep("2")))
+
+	_, err := Open(path, Options{Schema: []SchemaMigration{full, step("2")}})
+	wantErr(t, err, ErrFull, "migration 1")
+
+	db := openTest(t, path, compatibleStep("1"), compatibleStep("2"))
+	if got := keys(t, db); got != "1 2" {
+		t.Errorf("rows %s", got)
+	}
+}
+
 func TestAFailedMigrationChangesNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "test.db")
 	closeTest(t, openTest(t, path, step("1")))
 	boom := errors.New("boom")
-	bad := SchemaMigration{"spoil", func(tx *Tx) error { return errors.Join(guests.Delete(tx, "1"), boom) }}
+	bad := SchemaMigration{Name: "spoil", Run: func(tx *Tx) error { return errors.Join(guests.Delete(tx, "1"), boom) }}
 	_, err := Open(path, Options{Schema: []SchemaMigration{step("1"), step("2"), bad}})
 	wantErr(t, err, boom, "migration 3", "spoil", "version 2", path)
 	// The file is unlocked and at the version of the last successful migration.
