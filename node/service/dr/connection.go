@@ -95,7 +95,7 @@ func (w *worker) ask(ctx context.Context, st standing) (standing, error) {
 	if st.site == nil {
 		return st, errNoSite(st.claim.Site)
 	}
-	session, err := w.dial(ctx, st.claim.Site, *st.site, api.DRAsk, w.id, w.status(st, w.state()))
+	session, err := w.service.dial(ctx, st.claim.Site, *st.site, api.DRAsk, w.id, w.status(st, w.state()))
 	if err != nil {
 		return st, err
 	}
@@ -106,7 +106,7 @@ func (w *worker) ask(ctx context.Context, st standing) (standing, error) {
 // keepConnected dials for as long as the guest is replicated.
 func (w *worker) keepConnected(ctx context.Context) {
 	for delay := time.Duration(0); wait.Sleep(ctx, delay); delay = min(2*delay+tick/4, maxRedialDelay) {
-		st, err := w.standingOf(w.id)
+		st, err := w.claims.standingOf(w.id)
 		if err == nil && st.owesNotice() {
 			_ = w.giveNotice(ctx, st) // the next round tries again
 		}
@@ -115,7 +115,7 @@ func (w *worker) keepConnected(ctx context.Context) {
 		}
 		w.readInbox(ctx, st)
 		began := time.Now()
-		session, err := w.dial(ctx, st.claim.Site, *st.site, api.DRReplicate, w.id, w.status(st, w.state()))
+		session, err := w.service.dial(ctx, st.claim.Site, *st.site, api.DRReplicate, w.id, w.status(st, w.state()))
 		if err == nil {
 			if err = w.converse(ctx, st.claim.Site, session); errors.Is(err, offsite.ErrDisconnected) {
 				err = nil // a cut is no problem unless the next attempt fails
@@ -159,7 +159,9 @@ func (s *Service) serveSession(ctx context.Context, source string, purpose api.D
 		return err
 	}
 	if st.claim.IsUntold() && (theirs.Tenure.Generation > 0 || purpose == api.DRReplicate) { // a site without a claim has nothing to promote
-		announce := func() error { return w.amend(st.claim.Tenure, func(c *offsite.Claim) { c.IsAnnounced = true }) }
+		announce := func() error {
+			return w.claims.amend(w.id, st.claim.Tenure, func(c *offsite.Claim) { c.IsAnnounced = true })
+		}
 		if err := st.closeGate(s.lifetime, announce); err != nil {
 			return err
 		}
@@ -182,7 +184,7 @@ func (s *Service) admit(source, id string) (standing, error) {
 	if err := s.recallClaim(id, ""); err != nil {
 		return standing{}, err
 	}
-	st, err := s.standingOf(id)
+	st, err := s.claims.standingOf(id)
 	if err != nil {
 		return st, err
 	}
@@ -190,17 +192,17 @@ func (s *Service) admit(source, id string) (standing, error) {
 	if isNew && st.guest != nil || st.claim.Site != source && (st.site != nil || st.source != nil) {
 		return st, api.Errorf(api.Conflict, "it has another guest with the UUID %s", id)
 	}
-	if st, err = s.withSite(st, source); err != nil || st.source == nil {
+	if st, err = s.claims.withSite(st, source); err != nil || st.source == nil {
 		return st, cmp.Or(err, errNoSite(source))
 	}
-	if node := s.responsibleNode(st); node != s.Node {
+	if node := s.claims.responsibleNode(st); node != s.Node {
 		return st, api.Errorf(api.Unreachable, "node %s answers for this guest, and not node %s", node, s.Node)
 	}
 	if !s.Peers.IsTrusted() {
 		return st, api.Errorf(api.Unreachable, "node %s does not know yet whether its state is current", s.Node)
 	}
 	if isNew {
-		all, err := s.standings()
+		all, err := s.claims.standings()
 		return st, cmp.Or(err, checkRoomForGuest(all, source))
 	}
 	return st, nil
@@ -237,20 +239,20 @@ func (w *worker) endSession() {
 
 // hear learns from the other site's last status.
 func (w *worker) hear(site string, session *offsite.Session) (standing, error) {
-	w.claimMu.Lock()
-	defer w.claimMu.Unlock()
+	lock := w.claims.lock(w.id)
+	defer lock.unlock()
 	theirs := session.Theirs()
 	if w.state().theirs != theirs {
 		w.update(func(now *workerState) { now.theirs = theirs })
 	}
-	w.protocols.Store(site, session.Protocol())
-	if theirs.IsRunning && session.LastHeard().After(w.reportedRunning) {
-		w.reportedRunning = session.LastHeard()
+	w.service.noteProtocol(site, session.Protocol())
+	if theirs.IsRunning {
+		lock.noteRunning(session.LastHeard())
 	}
-	st, err := w.standingOf(w.id)
+	st, err := w.claims.standingOf(w.id)
 	formerSite := st.claim.Site
 	if err == nil {
-		st, err = w.withSite(st, site)
+		st, err = w.claims.withSite(st, site)
 	}
 	if err != nil {
 		return st, err
@@ -262,13 +264,11 @@ func (w *worker) hear(site string, session *offsite.Session) (standing, error) {
 		return st, err
 	}
 	if isNew || isRestored || formerSite != site {
-		if err := w.storeClaim(w.id, next); err != nil {
+		if err := lock.store(next); err != nil {
 			return st, err
 		}
 	}
-	if session.LastHeard().After(w.heard) {
-		w.heard = session.LastHeard()
-	}
+	lock.noteHeard(session.LastHeard())
 	if isNew && st.claim.IsHeld() {
 		text := fmt.Sprintf("%s has been promoted at another site (generation %d), and must not run here", st.name(), next.Tenure.Generation)
 		w.Journal.Record(events.Alarm, "dr-superseded", st.name(), text)
@@ -282,7 +282,7 @@ func (w *worker) hear(site string, session *offsite.Session) (standing, error) {
 	if err := w.noteStatus(st, next, theirs); err != nil {
 		return st, err
 	}
-	return w.standingOf(w.id)
+	return w.claims.standingOf(w.id)
 }
 
 // noteStatus stores what the other site's status adds to the guest's progress.
@@ -294,7 +294,7 @@ func (w *worker) noteStatus(st standing, claim offsite.Claim, theirs offsite.Sta
 	if st.source != nil && theirs.RPO == 0 && st.rpo() != 0 {
 		w.Journal.Record(events.Warning, "dr-disabled", "", fmt.Sprintf("site %s has ended the replication of %s; its points stay", claim.Site, st.name()))
 	}
-	return w.updateProgress(w.id, func(p *progress) {
+	return w.claims.updateProgress(w.id, func(p *progress) {
 		if !claim.IsOwn && specs.CheckGuestName(theirs.Name) == nil && (st.source != nil || p.Name == "") {
 			p.Name = theirs.Name
 		}
@@ -400,6 +400,6 @@ func (w *worker) converse(ctx context.Context, site string, session *offsite.Ses
 			sent, sentAt, err = mine, time.Now(), session.SendStatus(mine)
 		}
 		hasNewSettings := dialed != nil && (st.site == nil || st.site.Token != dialed.Token || !slices.Equal(st.site.Hosts, dialed.Hosts))
-		return hasNewSettings || !st.isReplicating() || w.responsibleNode(st) != w.Node, err
+		return hasNewSettings || !st.isReplicating() || w.claims.responsibleNode(st) != w.Node, err
 	})
 }

@@ -14,9 +14,9 @@ import (
 
 func TestQuestionLeavesTheReplicationConnected(t *testing.T) {
 	withShop(t, func(t *testing.T, hq shop) {
-		hq.Must(hq.dr.enabled.Set(hq.id, nil))
+		hq.Must(hq.dr.claims.setEnabled(hq.id, nil))
 		hq.holdForLeeds(time.Minute)
-		st, err := hq.dr.standingOf(hq.id)
+		st, err := hq.dr.claims.standingOf(hq.id)
 		hq.Must(err)
 
 		connect := func(purpose api.DRPurpose, status offsite.Status) {

@@ -4,36 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 )
 
-// OpenedStores returns the sources' repositories that this agent has opened, by the names that OpenStore takes.
-func (s *Service) OpenedStores() map[string]*snapshot.Store {
-	s.inboxes.mu.Lock()
-	open := maps.Clone(s.inboxes.open)
-	s.inboxes.mu.Unlock()
-
-	stores := map[string]*snapshot.Store{}
-	for name, box := range open {
-		source, err := s.sources.Get(name)
-		if err == nil && source != nil && source.Node == s.Node {
-			stores[storeName(name)] = box.store
-		}
-	}
-	return stores
-}
-
-// findSpare is the repository.SpareFunc of the sources' repositories.
-func (s *Service) findSpare(ctx context.Context, ref repository.BlockRef) ([]byte, error) {
-	return s.Snapshots.Local.FindSpare(ctx, ref)
-}
-
 // ReadSpare returns a block of a replicated guest, from its points on this node or from the other site.
 func (s *Service) ReadSpare(ctx context.Context, ref repository.BlockRef) ([]byte, error) {
-	st, err := s.standingOf(ref.Guest)
+	st, err := s.claims.standingOf(ref.Guest)
 	if err != nil {
 		return nil, err
 	}
@@ -69,12 +47,12 @@ func (s *Service) ReadSpare(ctx context.Context, ref repository.BlockRef) ([]byt
 func (w *worker) ownSpare(ctx context.Context, site string, ref repository.BlockRef) ([]byte, error) {
 	ref.Guest = w.id
 	unreadable := fmt.Errorf("node %s cannot read all points and snapshots of the guest", w.Node)
-	st, err := w.standingOf(w.id)
+	st, err := w.claims.standingOf(w.id)
 	if err != nil {
 		return nil, unreadable
 	}
 
-	openPoints := func(ctx context.Context) (*snapshot.Store, error) { return w.OpenStore(ctx, storeName(site)) }
+	openPoints := func(ctx context.Context) (*snapshot.Store, error) { return w.inboxes.openStore(ctx, storeName(site)) }
 	stores := []func(context.Context) (*snapshot.Store, error){openPoints}
 	if st.source != nil && st.claim.WasHeld { // otherwise, snapshots are among the points, or belong to another guest
 		stores = append(stores, w.Snapshots.Local.Open)
@@ -95,21 +73,6 @@ func (w *worker) ownSpare(ctx context.Context, site string, ref repository.Block
 		}
 	}
 	return nil, failure
-}
-
-// checkStreamedRecords fails if a guest streams from a point whose record is lost, because a prune would free that guest's blocks.
-func (s *Service) checkStreamedRecords(ctx context.Context, source string, store *snapshot.Store) error {
-	for _, g := range s.Guests.List() {
-		from := g.State().Record().InstantRestore
-		if from == nil || from.Complete || from.Target != storeName(source) {
-			continue
-		}
-		_, err := store.Get(ctx, from.Key)
-		if err != nil {
-			return fmt.Errorf("nothing is pruned while %s streams from a point without a record: %w", g.Name(), err)
-		}
-	}
-	return nil
 }
 
 const damagedPoint = "the point is damaged; vmctl repairs it if any copy is intact, so check the drive and repeat the test"

@@ -20,7 +20,7 @@ func TestPruneSparesAGuestWhoseRecordIsLost(t *testing.T) {
 	store := hq.Local.Opened()
 	hq.Must(store.Remove(t.Context(), point.Key))
 
-	err := New(t.Context(), hq.Base, hq.DB, Deps{}).pruneIfDue(t.Context(), "leeds", &inbox{store: store, hasGarbage: true})
+	err := New(t.Context(), hq.Base, hq.DB, Deps{}).inboxes.pruneIfDue(t.Context(), "leeds", &inbox{store: store, hasGarbage: true})
 	packs, _ := filepath.Glob(filepath.Join(hq.StateDir, "snapshots", "packs", "*", "*"))
 	if err == nil || len(packs) == 0 {
 		t.Errorf("the prune leaves %d packs: %v", len(packs), err)

@@ -97,7 +97,7 @@ func TestStoppedGuestKeepsItsDoubt(t *testing.T) {
 	s.addHQ(offsite.Tenure{Generation: 1, Holder: "former"})
 	s.dr.settleDoubts(t.Context())
 
-	doubted, err := s.dr.doubts.Get(s.id)
+	doubted, err := s.dr.doubts.of(s.id)
 	if err != nil || doubted == nil {
 		t.Errorf("the guest would start without asking, although hq can still promote it: %v", err)
 	}
@@ -120,7 +120,7 @@ func TestAddingTheSiteStopsARestoredGuest(t *testing.T) {
 	defer task.Start(ctx, s.dr.workerOf(s.id).followClaim)()
 	s.Must(s.Guests.Get(s.id).Await(ctx, func(now *state.State) bool { return now.Machine() == nil }))
 
-	st, err := s.dr.standingOf(s.id)
+	st, err := s.dr.claims.standingOf(s.id)
 	if err != nil || st.rpo() != time.Hour {
 		t.Errorf("the way back has an RPO of %v: %v", st.rpo(), err)
 	}
@@ -130,7 +130,7 @@ func TestGuestRestoredAtTheReceiverWaits(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
 		hq := newDestination(n, tillWithCPUs(1), nil)
 		n.Must(n.Guests.StartGate().NoteRestored(hq.w.id, hq.w.id, false))
-		n.WantRefusal(hq.w.Confirm(t.Context(), hq.w.id), api.Unsafe, "site other holds it")
+		n.WantRefusal(hq.w.service.Confirm(t.Context(), hq.w.id), api.Unsafe, "site other holds it")
 
 		_, _, err := hq.w.claimByForce(t.Context(), time.Now(), api.DRPromoteOptions{}, offsite.Mapping{})
 		n.Must(err)

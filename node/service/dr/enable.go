@@ -23,7 +23,7 @@ func (s *Service) Enable(ctx context.Context, guestName string, o api.DREnableOp
 		return api.DRGuest{}, err
 	}
 	attempt := "replicate " + g.Name()
-	st, err := s.standingOf(g.ID)
+	st, err := s.claims.standingOf(g.ID)
 	if err != nil {
 		return api.DRGuest{}, err
 	}
@@ -52,7 +52,7 @@ func (s *Service) Enable(ctx context.Context, guestName string, o api.DREnableOp
 		err = store()
 	}
 	if err == nil {
-		st, err = s.standingOf(g.ID)
+		st, err = s.claims.standingOf(g.ID)
 	}
 	if err != nil {
 		return api.DRGuest{}, service.Prefixed(attempt, err)
@@ -99,7 +99,7 @@ func (s *Service) withChosenSite(st standing, name string) (standing, error) {
 		}
 		return st, cmp.Or(err, errNoSite(name))
 	}
-	return s.withSite(st, name)
+	return s.claims.withSite(st, name)
 }
 
 // claimAtHome begins a tenure of this site for a guest that it already has, unless the other site runs the guest. Any earlier
@@ -110,7 +110,7 @@ func (w *worker) claimAtHome(ctx context.Context, st standing) error {
 	}
 	mine := w.status(st, w.state())
 	mine.Tenure, mine.Stage = offsite.Tenure{}, offsite.Known
-	session, err := w.dial(ctx, st.claim.Site, *st.site, api.DRAsk, w.id, mine)
+	session, err := w.service.dial(ctx, st.claim.Site, *st.site, api.DRAsk, w.id, mine)
 	if err != nil {
 		return err
 	}
@@ -125,28 +125,16 @@ func (w *worker) claimAtHome(ctx context.Context, st standing) error {
 	if err != nil {
 		return api.Errorf(api.Conflict, "%v", err)
 	}
-	return w.claimOwnDisks(st, theirs.Generation)
-}
-
-// claimOwnDisks makes this site's guest, as it is, the one that may run.
-func (w *worker) claimOwnDisks(st standing, after uint64) error {
-	w.claimMu.Lock()
-	defer w.claimMu.Unlock()
-	now, err := w.standingOf(w.id)
-	if err != nil {
-		return err
-	}
-	generation := offsite.NextGeneration(max(after, now.claim.Tenure.Generation), st.self())
-	return w.storeClaim(w.id, st.claim.Next(offsite.Tenure{Generation: generation, Holder: st.self()}, true).At(offsite.Held))
+	return w.claims.claimOwnDisks(st, theirs.Generation)
 }
 
 func (s *Service) enable(id, name string, settings records.DRGuest) error {
 	defer signal(s.changed)
-	defer s.saveClaimOf(id)
-	if err := s.updateProgress(id, func(p *progress) { p.Name, p.RPO = plain(name), settings.RPO }); err != nil {
+	defer s.claims.saveSidecars(id)
+	if err := s.claims.updateProgress(id, func(p *progress) { p.Name, p.RPO = plain(name), settings.RPO }); err != nil {
 		return err
 	}
-	return s.enabled.Set(id, &settings)
+	return s.claims.setEnabled(id, &settings)
 }
 
 // Disable implements api.DisasterRecovery.
@@ -169,13 +157,11 @@ func (s *Service) Disable(ctx context.Context, guestName, site string, o api.DRD
 	default:
 		err = w.disableAtHome(ctx, st, o)
 	}
-	if err == nil && s.hasAnsweredDoubt(st.id) {
-		err = s.doubts.Set(st.id, nil)
+	if err == nil && s.doubts.isAnswered(st.id) {
+		err = s.doubts.forget(st.id)
 	}
 	if err == nil {
-		s.progressMu.Lock()
-		defer s.progressMu.Unlock()
-		err = s.progress.Set(st.id, nil)
+		err = s.claims.removeProgress(st.id)
 	}
 	if err != nil {
 		return service.Prefixed("end the replication of "+name, err)
@@ -202,21 +188,21 @@ func (w *worker) disableAtHome(ctx context.Context, st standing, o api.DRDisable
 	case !st.claim.IsOwn && (o.Force || st.isRemoved()):
 		err := w.keepCopies(ctx, st, func(offsite.Point) bool { return true })
 		if err == nil && o.Force && st.hasOwnGuest() {
-			err = w.claimOwnDisks(st, 0)
+			err = w.claims.claimOwnDisks(st, 0)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	hasAnswered := err == nil
-	if err = w.setOwesNotice(true); err == nil {
-		err = w.enabled.Set(w.id, nil)
+	if err = w.claims.setOwesNotice(w.id, true); err == nil {
+		err = w.claims.setEnabled(w.id, nil)
 	}
 	if err != nil {
 		return err
 	}
 	w.endSession()
-	if st, err = w.standingOf(w.id); err == nil && hasAnswered {
+	if st, err = w.claims.standingOf(w.id); err == nil && hasAnswered {
 		_ = w.giveNotice(ctx, st) // the worker tries again
 	}
 	return nil
@@ -230,18 +216,7 @@ func (w *worker) giveNotice(ctx context.Context, st standing) error {
 	if st.claim.IsOwn && w.state().theirs.Stage != offsite.Released { // so far, only one of its nodes may know
 		return nil
 	}
-	return w.setOwesNotice(false)
-}
-
-func (w *worker) setOwesNotice(owes bool) error {
-	w.claimMu.Lock()
-	defer w.claimMu.Unlock()
-	st, err := w.standingOf(w.id)
-	if err != nil || st.claim.OwesNotice == owes {
-		return err
-	}
-	st.claim.OwesNotice = owes
-	return w.storeClaim(w.id, st.claim)
+	return w.claims.setOwesNotice(w.id, false)
 }
 
 // forget ends the accepting site's part. Its claim stays, so that a former holder still learns of a promotion.
@@ -255,14 +230,14 @@ func (w *worker) forget(ctx context.Context, st standing, o api.DRDisableOptions
 	if st.awaitsRemoval() {
 		return api.Errorf(api.Conflict, "this site still has its former disks").WithHint("If it works at site %s, run `vmctl vm rm %s` here.", st.claim.Site, st.name())
 	}
-	w.receiving.Lock()
-	defer w.receiving.Unlock()
-	inbox, err := w.inboxOf(ctx, st)
+	w.intake.lock()
+	defer w.intake.unlock()
+	inbox, err := w.inboxes.of(ctx, st)
 	if err != nil {
 		return err
 	}
 	list, err := inbox.Store.ListOfGuest(ctx, w.id)
-	if slices.ContainsFunc(list, w.isInUse) {
+	if slices.ContainsFunc(list, w.service.isInUse) {
 		return api.Errorf(api.Conflict, "a guest is reading from one of its points")
 	}
 	for _, point := range list {

@@ -106,15 +106,15 @@ func (w *worker) prepareMove(ctx context.Context, c candidate, request offsite.M
 		chosen = now.chosen
 	}
 
-	snap, _, unmapped := w.localize(c.standing, c.point, chosen.name, chosen.mapping)
+	snap, _, unmapped := w.service.localize(c.standing, c.point, chosen.name, chosen.mapping)
 	if len(unmapped) > 0 && c.source != nil {
 		return api.Errorf(api.Conflict, "it has no mapping for the networks %s", strings.Join(unmapped, ", ")).
 			WithHint("Run `vmctl dr accept %s --map %s=BRIDGE` there.", c.claim.Site, unmapped[0])
 	}
-	if err := w.checkUnopposed(c, chosen.name); err != nil {
+	if err := w.service.checkUnopposed(c, chosen.name); err != nil {
 		return err
 	}
-	if err := w.checkFit(ctx, "take over", chosen.force, chosen, c); err != nil {
+	if err := w.service.checkFit(ctx, "take over", chosen.force, chosen, c); err != nil {
 		return err
 	}
 
@@ -128,7 +128,7 @@ func (w *worker) prepareMove(ctx context.Context, c candidate, request offsite.M
 	if c.claim.Size == size && maps.Equal(stored.Networks, chosen.mapping.Networks) && maps.Equal(stored.Pools, chosen.mapping.Pools) {
 		return nil
 	}
-	err := w.amend(c.claim.Tenure, func(claim *offsite.Claim) {
+	err := w.claims.amend(w.id, c.claim.Tenure, func(claim *offsite.Claim) {
 		claim.Size = size
 		claim.Mapping = chosen.mapping
 	})
@@ -159,20 +159,20 @@ func (w *worker) watchFit(ctx context.Context) {
 }
 
 func (w *worker) updateObstacle(ctx context.Context, st standing) {
-	store, points, err := w.pointsOf(ctx, st)
+	store, points, err := w.service.pointsOf(ctx, st)
 	if err != nil || len(points) == 0 {
 		return // the next transfer reports that
 	}
 
 	obstacle := ""
 	newest := candidate{standing: st, store: store, point: points[len(points)-1]}
-	if err := w.checkFit(ctx, "promote", false, choices{}, newest); err != nil {
+	if err := w.service.checkFit(ctx, "promote", false, choices{}, newest); err != nil {
 		obstacle = plain("cannot " + describe(err))
-	} else if shortfall := w.shortfallOf(newest, choices{}); shortfall != "" {
+	} else if shortfall := w.service.shortfallOf(newest, choices{}); shortfall != "" {
 		obstacle = plain("cannot run it as it runs now: " + shortfall)
 	}
 	if ctx.Err() == nil && obstacle != st.progress.Obstacle {
-		_ = w.changeProgress(w.id, false, func(p *progress) { p.Obstacle = obstacle }) // the next check tries again
+		_ = w.claims.changeProgress(w.id, false, func(p *progress) { p.Obstacle = obstacle }) // the next check tries again
 		w.wake()
 	}
 }

@@ -36,23 +36,23 @@ func newDestination(n *agenttest.Agent, theirs specs.Spec, former *specs.Spec) d
 	if former == nil {
 		_, err := s.Accept(ctx, "other", api.DRAcceptOptions{Networks: map[string]string{"br0": "br0", "back": "back", "tap0": "tap0", "user": "user"}})
 		n.Must(err)
-		n.Must(s.progress.Set(theirs.UUID, &progress{Name: theirs.Name, RPO: time.Minute}))
+		n.Must(s.claims.progress.Set(theirs.UUID, &progress{Name: theirs.Name, RPO: time.Minute}))
 	} else {
 		claim.Tenure = offsite.Tenure{Generation: 2, Holder: offsite.Acceptor}
 		n.Must(s.sites.Set("other", &records.DRSite{ID: "shop"}))
 		n.Must(s.enable(theirs.UUID, theirs.Name, records.DRGuest{RPO: time.Minute}))
 	}
-	n.Must(s.storeClaim(theirs.UUID, claim))
+	n.Must(storeClaim(s, theirs.UUID, claim))
 
 	from, point := snapshotstest.NewHost(n.T).SnapshotOf(snapshot.Record{Spec: theirs, RecoveryPoint: true})
-	inbox, err := s.inboxOf(ctx, d.standing())
+	inbox, err := s.inboxes.of(ctx, d.standing())
 	n.Must(err)
 	n.Must(inbox.Import(ctx, from, point, func(int64) {}))
 	return d
 }
 
 func (d destination) standing() standing {
-	st, err := d.w.standingOf(d.w.id)
+	st, err := d.w.claims.standingOf(d.w.id)
 	d.Must(err)
 	return st
 }
@@ -76,7 +76,7 @@ func (d destination) hear(theirs offsite.Status) {
 // move plays the other site's part in the move of a stopped guest. It returns a refusal that comes before the handover.
 func (d destination) move(size offsite.Size) (specs.Spec, error) {
 	st := d.standing()
-	store, points, err := d.w.pointsOf(d.T.Context(), st)
+	store, points, err := d.w.service.pointsOf(d.T.Context(), st)
 	d.Must(err)
 	if err := d.w.prepareMove(d.T.Context(), candidate{st, store, points[0]}, offsite.MoveRequest{ID: "move", Size: size}); err != nil {
 		return specs.Spec{}, err
@@ -122,15 +122,15 @@ func TestAllCommandsFindTheSameObstacle(t *testing.T) {
 			d := newDestination(n, tillWithCPUs(lack.cpus), nil)
 			n.SetMissingPrerequisite(lack.network)
 
-			_, err := d.w.Test(t.Context(), "till", "", api.DRTestOptions{}, func(api.DRProgress) {})
+			_, err := d.w.service.Test(t.Context(), "till", "", api.DRTestOptions{}, func(api.DRProgress) {})
 			n.WantRefusal(err, lack.code, "a promotion would be refused")
-			_, err = d.w.Promote(t.Context(), "till", "", api.DRPromoteOptions{ConfirmSiteOff: true}, func(api.DRProgress) {})
+			_, err = d.w.service.Promote(t.Context(), "till", "", api.DRPromoteOptions{ConfirmSiteOff: true}, func(api.DRProgress) {})
 			n.WantRefusal(err, lack.code, lack.says)
 			_, err = d.move(offsite.Size{})
 			n.WantRefusal(err, lack.code, lack.says)
 
 			d.w.updateObstacle(t.Context(), d.standing())
-			shown := d.w.Copies()[0].Obstacle
+			shown := d.w.service.Copies()[0].Obstacle
 			if !strings.Contains(shown, lack.says) || d.status().Obstacle != shown {
 				t.Errorf("the status shows %q, and the other site is told %q", shown, d.status().Obstacle)
 			}
@@ -202,7 +202,7 @@ func TestRebuiltSiteRegainsItsSettings(t *testing.T) {
 		st := hq.standing()
 		hq.hear(hq.w.status(standing{claim: st.claim, enabled: &want}, workerState{}))
 		st.id = ""
-		listing, err := hq.w.list(t.Context(), st)
+		listing, err := hq.w.service.list(t.Context(), st)
 		n.Must(err)
 		if got, _ := rememberedSettings("till", listing.Settings[hq.w.id]); !reflect.DeepEqual(got, want) {
 			t.Errorf("the settings are %+v", got)
@@ -219,7 +219,7 @@ func TestOnlyTheDestinationForcesAMove(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
 		d := newDestination(n, tillWithCPUs(1), nil)
 		n.SetMissingPrerequisite(errors.New("there is no bridge br71"))
-		_, err := d.w.Move(t.Context(), "till", "", api.DRMoveOptions{Force: true}, func(api.DRProgress) {})
+		_, err := d.w.service.Move(t.Context(), "till", "", api.DRMoveOptions{Force: true}, func(api.DRProgress) {})
 		n.WantRefusal(err, api.Usage, "--from")
 
 		options := api.DRMoveOptions{Here: true, Force: true}

@@ -23,7 +23,7 @@ const removalPause = time.Minute
 
 // removeFormer removes the guest that the claim in force has replaced.
 func (w *worker) removeFormer(ctx context.Context, st standing) error {
-	if err := w.checkFormerRemovable(st); err != nil {
+	if err := w.service.checkFormerRemovable(st); err != nil {
 		return err
 	}
 	if w.removal.err != nil && time.Since(w.removal.at) < removalPause && !isAsKept(st.guest, st.claim.Kept) {
@@ -32,8 +32,8 @@ func (w *worker) removeFormer(ctx context.Context, st standing) error {
 	if err := w.keepFormerDisks(ctx, st, st.claim.Tenure.Generation); err != nil {
 		return err
 	}
-	w.Peers.SyncAll(ctx)                               // the owner leaves the files whose tokens it does not know
-	if err := w.checkFormerRemovable(st); err != nil { // a snapshot can take hours
+	w.Peers.SyncAll(ctx)                                       // the owner leaves the files whose tokens it does not know
+	if err := w.service.checkFormerRemovable(st); err != nil { // a snapshot can take hours
 		return err
 	}
 	diverged := w.Diverged.Describe(st.guest)
@@ -106,7 +106,7 @@ func (w *worker) keepFormerDisks(ctx context.Context, st standing, generation ui
 	if isNeedless := kept.Digest != "" && kept.Digest == st.claim.Kept.Digest; !isNeedless || w.Agent.RemoveSnapshot(ctx, w.id, name) != nil {
 		w.Journal.Record(events.Warning, "dr-released", st.name(), fmt.Sprintf("snapshot %s keeps the former disks of %s", name, st.name()))
 	}
-	return w.amend(st.claim.Tenure, func(c *offsite.Claim) { c.Kept = kept })
+	return w.claims.amend(w.id, st.claim.Tenure, func(c *offsite.Claim) { c.Kept = kept })
 }
 
 func (w *worker) hasSnapshot(ctx context.Context, name string) bool {
@@ -116,7 +116,7 @@ func (w *worker) hasSnapshot(ctx context.Context, name string) bool {
 
 // KeptFiles implements guest.StartGate.
 func (s *Service) KeptFiles(id string) (tokens []string, isFormer bool, _ error) {
-	st, err := s.standingOf(id)
+	st, err := s.claims.standingOf(id)
 	return st.claim.Kept.Files, st.claim.IsFenced(), err
 }
 

@@ -45,7 +45,7 @@ func TestRemovalOfAFormerGuestLeavesEdits(t *testing.T) {
 			path := g.DiskFile(d).Path
 			s.Must(errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte("kept"), 0o600)))
 			kept := offsite.Fingerprint{Files: []string{g.DiskFileChangeToken(d)}}
-			s.Must(s.dr.storeClaim(s.id, offsite.Claim{Tenure: offsite.Tenure{Generation: 2}, Site: "hq", WasHeld: true, Kept: kept}))
+			s.Must(storeClaim(s.dr, s.id, offsite.Claim{Tenure: offsite.Tenure{Generation: 2}, Site: "hq", WasHeld: true, Kept: kept}))
 			if c.isEdited {
 				s.Must(os.WriteFile(path, []byte("edited"), 0o600))
 			}
@@ -95,8 +95,8 @@ func (a localAgent) Remove(ctx context.Context, name string, force bool) error {
 func (s shop) makeFormer() standing {
 	s.dr.Agent = localAgent{remover: s.Remover}
 	kept := offsite.Fingerprint{Node: s.Node, Digest: "known"}
-	s.Must(s.dr.storeClaim(s.id, offsite.Claim{Tenure: offsite.Tenure{Generation: 2}, Site: "hq", WasHeld: true, Kept: kept}))
-	st, err := s.dr.standingOf(s.id)
+	s.Must(storeClaim(s.dr, s.id, offsite.Claim{Tenure: offsite.Tenure{Generation: 2}, Site: "hq", WasHeld: true, Kept: kept}))
+	st, err := s.dr.claims.standingOf(s.id)
 	s.Must(err)
 	return st
 }
@@ -130,7 +130,7 @@ func TestDivergedDisksKeepAFormerGuest(t *testing.T) {
 func TestDivergedDisksDelayATakeover(t *testing.T) {
 	withShop(t, func(t *testing.T, s shop) {
 		s.claim(3, offsite.Known, true)
-		st, err := s.dr.standingOf(s.id)
+		st, err := s.dr.claims.standingOf(s.id)
 		dir := filepath.Join(s.Layout(s.id).State, "kept-epoch-7")
 		s.Must(errors.Join(err, os.Mkdir(dir, 0o700)))
 		s.wantFormerKept(st, api.Unsafe, "--rm 7")

@@ -63,22 +63,32 @@ func (c *clearances) pass(id string) {
 	c.update(id, func(c *clearance) { *c = clearance{seenUntil: now + runningMemory} })
 }
 
+func (c *clearances) noteAdvertised(running, waiting []string) (hasChanged bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	hasChanged = !slices.Equal(running, c.running) || !slices.Equal(waiting, c.waiting)
+	c.running, c.waiting = running, waiting
+	return hasChanged
+}
+
 // gatedHere returns this node's guests that may have to ask before a cold start: those that run, and those that have got no answer.
 func (s *Service) gatedHere() (running, waiting []string) {
 	for _, g := range s.Guests.ListInvolved() {
 		if !g.ShouldRun() {
 			continue
 		}
-		switch st, _ := s.standingOf(g.ID); { // without it, the other nodes ask
-		case st.rpo() == 0 && !s.hasAnsweredDoubt(g.ID):
+		switch st, _ := s.claims.standingOf(g.ID); { // without it, the other nodes ask
+		case st.rpo() == 0 && !s.doubts.isAnswered(g.ID):
 		case g.IsRunning():
 			running = append(running, g.ID)
-		case g.IsOwner() && (s.clearances.of(g.ID).refusal != nil || (s.hasAnsweredDoubt(g.ID) && g.Gate.WaitsForOtherSite())):
+		case g.IsOwner() && (s.clearances.of(g.ID).refusal != nil || (s.doubts.isAnswered(g.ID) && g.Gate.WaitsForOtherSite())):
 			waiting = append(waiting, g.ID)
 		}
 	}
 	return running, waiting
 }
+
+func (s *Service) noteProtocol(site string, speaks protocol.Number) { s.protocols.Store(site, speaks) }
 
 // Advertise tells the other nodes which guests they have seen running, and what the second sites speak.
 func (s *Service) Advertise(info *cluster.NodeInfo) {
@@ -86,7 +96,7 @@ func (s *Service) Advertise(info *cluster.NodeInfo) {
 
 	info.SiteProtocols = map[string]protocol.Number{}
 	for name, speaks := range s.protocols.Range {
-		st, _ := s.withSite(standing{}, name.(string))
+		st, _ := s.claims.withSite(standing{}, name.(string))
 		if st.site != nil || st.source != nil {
 			info.SiteProtocols[name.(string)] = speaks.(protocol.Number)
 		}
@@ -95,8 +105,8 @@ func (s *Service) Advertise(info *cluster.NodeInfo) {
 
 func (s *Service) observeRunning(all []standing) {
 	running, waiting := s.gatedHere()
-	for _, st := range slices.Concat(all, s.unclaimedInDoubt()) {
-		if st.guest == nil || (st.rpo() == 0 && !s.hasAnsweredDoubt(st.id)) {
+	for _, st := range slices.Concat(all, s.doubts.unclaimed()) {
+		if st.guest == nil || (st.rpo() == 0 && !s.doubts.isAnswered(st.id)) {
 			continue
 		}
 		isSeen := slices.Contains(running, st.id) || s.isRunningElsewhere(st.id)
@@ -111,8 +121,9 @@ func (s *Service) observeRunning(all []standing) {
 			}
 		})
 	}
-	if !slices.Equal(running, s.clearances.running) || !slices.Equal(waiting, s.clearances.waiting) {
-		s.clearances.running, s.clearances.waiting = running, waiting
+
+	hasChanged := s.clearances.noteAdvertised(running, waiting)
+	if hasChanged {
 		s.Peers.TriggerSync()
 	}
 }
@@ -142,7 +153,7 @@ func (st standing) closeGate(ctx context.Context, store func() error) error {
 
 // CheckHeld implements guest.StartGate.
 func (s *Service) CheckHeld(id string) error {
-	st, err := s.standingOf(id)
+	st, err := s.claims.standingOf(id)
 	if err != nil || !st.claim.IsFenced() {
 		return err
 	}
@@ -155,7 +166,7 @@ func (s *Service) Confirm(ctx context.Context, id string) error {
 	if err := s.checkRecalled(ctx, id); err != nil {
 		return err
 	}
-	st, err := s.standingOf(id)
+	st, err := s.claims.standingOf(id)
 	if err != nil || st.claim.IsFenced() || !st.isGated() && !st.claim.IsUntold() {
 		return s.CheckHeld(id)
 	}
@@ -221,7 +232,7 @@ func (s *Service) ConfirmNotPromoted(ctx context.Context, guestName string) erro
 	if err := s.overruleDoubt(ctx, g.ID); err != nil {
 		return err
 	}
-	if st, err := s.standingOf(g.ID); err == nil && st.isGated() {
+	if st, err := s.claims.standingOf(g.ID); err == nil && st.isGated() {
 		limited, cancel := context.WithTimeout(ctx, connectTimeout/2)
 		defer cancel()
 		_ = s.workerOf(g.ID).askBeforeStart(limited, st) // an answer outranks the user's belief

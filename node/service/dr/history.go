@@ -24,17 +24,17 @@ func (s *Service) RemovePoints(ctx context.Context, guestName, site string, o ap
 	if st.hasRemotePoints() {
 		return result, api.Errorf(api.Conflict, "%s: only site %s can remove the points that it has", attempt, st.claim.Site).WithHint("Run the command there.")
 	}
-	inbox, err := s.inboxOf(ctx, st)
+	inbox, err := s.inboxes.of(ctx, st)
 	if err != nil {
 		return result, err
 	}
 
 	w := s.workerOf(st.id)
-	if !w.receiving.TryLock() {
+	if !w.intake.tryLock() {
 		w.endSession() // a transfer can take days
-		w.receiving.Lock()
+		w.intake.lock()
 	}
-	defer w.receiving.Unlock()
+	defer w.intake.unlock()
 
 	removed, err := w.removeChosen(ctx, st, inbox, o)
 	if len(removed) > 0 {
@@ -55,7 +55,7 @@ func (s *Service) RemovePoints(ctx context.Context, guestName, site string, o ap
 	}
 
 	var freed int64
-	err = s.checkStreamedRecords(ctx, st.claim.Site, inbox.Store)
+	err = s.inboxes.checkStreamedRecords(ctx, st.claim.Site, inbox.Store)
 	if err == nil {
 		freed, err = inbox.Store.Prune(ctx)
 	}
@@ -67,10 +67,10 @@ func (s *Service) RemovePoints(ctx context.Context, guestName, site string, o ap
 	return result, nil
 }
 
-// removeChosen returns the points that it has tried to remove. The caller must hold w.receiving.
+// removeChosen returns the points that it has tried to remove. The caller must hold the intake's lock.
 func (w *worker) removeChosen(ctx context.Context, st standing, inbox offsite.Inbox, o api.DRRemovePointsOptions) ([]offsite.Point, error) {
-	w.claimMu.Lock() // a promotion chooses its point under this lock
-	defer w.claimMu.Unlock()
+	lock := w.claims.lock(w.id) // a promotion chooses its point under this lock
+	defer lock.unlock()
 
 	contents, err := inbox.List(ctx)
 	if err != nil {
@@ -85,7 +85,7 @@ func (w *worker) removeChosen(ctx context.Context, st standing, inbox offsite.In
 		return nil, api.Errorf(api.Unsafe, "no point would remain").WithHint("Keep one, or end the replication with `vmctl dr disable %s`.", st.name())
 	}
 	for _, point := range chosen {
-		if w.isInUse(point.Snapshot) {
+		if w.service.isInUse(point.Snapshot) {
 			return nil, api.Errorf(api.Conflict, "point %.8s is in use by a guest, a test or a move", point.ID).
 				WithHint("Nothing was removed. Leave it out, or try again later.")
 		}
@@ -122,13 +122,12 @@ func selectPoints(st standing, points []offsite.Point, o api.DRRemovePointsOptio
 	return chosen, nil
 }
 
-// noteRemoval makes the status name a point that still exists, and ends the refusal of new ones. The caller must hold w.receiving.
+// noteRemoval makes the status name a point that still exists, and ends the refusal of new ones. The caller must hold the intake's lock.
 func (w *worker) noteRemoval(ctx context.Context, st standing) error {
-	w.shortage = shortage{}
-	w.footprint.Store(nil)
+	w.intake.noteRemoval()
 
 	newest := w.readInbox(ctx, st).Newest()
-	return w.changeProgress(w.id, false, func(p *progress) {
+	return w.claims.changeProgress(w.id, false, func(p *progress) {
 		if newest.ID != "" && p.Point != newest.ID {
 			p.Point = newest.ID
 			p.Taken = newest.Taken
@@ -168,7 +167,7 @@ func (w *worker) needsSnapshot(st standing) func(offsite.Point) bool {
 	return func(p offsite.Point) bool { return st.claim.Abandons(p) && p.Generation >= mark.Generation }
 }
 
-// keepSupersededOnce needs w.receiving, so that no point of an earlier generation follows. removeLocalPoints repeats what fails.
+// keepSupersededOnce needs the intake's lock, so that no point of an earlier generation follows. removeLocalPoints repeats what fails.
 func (w *worker) keepSupersededOnce(ctx context.Context, st standing) {
 	mark := supersededMark{Node: w.Node, Generation: st.claim.Tenure.Generation}
 	if st.progress == nil || st.progress.Superseded == mark || st.claim.Tenure.HandoverPoint != "" {
@@ -177,7 +176,7 @@ func (w *worker) keepSupersededOnce(ctx context.Context, st standing) {
 
 	err := w.keepCopies(ctx, st, w.needsSnapshot(st))
 	if err == nil {
-		_ = w.changeProgress(w.id, false, func(p *progress) { p.Superseded = mark })
+		_ = w.claims.changeProgress(w.id, false, func(p *progress) { p.Superseded = mark })
 	}
 }
 

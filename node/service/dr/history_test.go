@@ -37,11 +37,11 @@ func newHistorySite(t *testing.T) historySite {
 
 	for _, name := range []string{"leeds", "york"} {
 		source := records.DRSource{Node: n.Node, Pool: specs.LocalPool, KeepDays: 30}
-		_, err := h.dr.openInbox(t.Context(), name, source, true)
+		_, err := h.dr.inboxes.open(t.Context(), name, source, true)
 		n.Must(err)
 		n.Must(h.dr.sources.Set(name, &source))
-		n.Must(h.dr.progress.Set(name, &progress{Name: name, RPO: time.Minute}))
-		n.Must(h.dr.storeClaim(name, offsite.Claim{Tenure: offsite.Tenure{Generation: 1, Holder: name}, Stage: offsite.Released, Site: name}))
+		n.Must(h.dr.claims.progress.Set(name, &progress{Name: name, RPO: time.Minute}))
+		n.Must(storeClaim(h.dr, name, offsite.Claim{Tenure: offsite.Tenure{Generation: 1, Holder: name}, Stage: offsite.Released, Site: name}))
 	}
 	return h
 }
@@ -151,7 +151,7 @@ func TestHistoryLeavesRoomForPromotions(t *testing.T) {
 	h := newHistorySite(t)
 	h.Must(h.send("leeds", 'A'))
 	h.Must(h.send("york", 'B'))
-	st, err := h.dr.standingOf("leeds")
+	st, err := h.dr.claims.standingOf("leeds")
 	h.Must(err)
 	reserve, err := h.dr.promotionReserve(t.Context(), st, offsite.Offer{})
 	if err != nil || reserve>>20 != 4 {
@@ -162,7 +162,7 @@ func TestHistoryLeavesRoomForPromotions(t *testing.T) {
 	_, total, err := disk.FileSystemSpace(h.StateDir)
 	h.Must(err)
 	large := pointFootprint{data: total, diskSizes: map[string]int64{specs.LocalPool: total}}
-	h.dr.workerOf("york").footprint.Store(&footprint{measured: time.Now().Add(time.Hour), dir: h.StateDir, history: 2 * total, points: []pointFootprint{large}})
+	h.dr.inboxes.intakeOf("york").footprint.Store(&footprint{measured: time.Now().Add(time.Hour), dir: h.StateDir, history: 2 * total, points: []pointFootprint{large}})
 	err = h.send("leeds", 'C')
 	if err == nil || !strings.Contains(err.Error(), "no room") {
 		t.Errorf("a point that takes the room of a promotion: %v", err)
@@ -171,7 +171,7 @@ func TestHistoryLeavesRoomForPromotions(t *testing.T) {
 		t.Errorf("the hint names a limit that is not set: %s", hint)
 	}
 
-	h.dr.workerOf("york").footprint.Store(nil)
+	h.dr.inboxes.intakeOf("york").footprint.Store(nil)
 	h.Must(h.send("leeds", 'D'))
 	h.wantPoints("leeds", "AD")
 }

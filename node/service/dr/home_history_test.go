@@ -14,8 +14,8 @@ func TestRemovedSupersededSnapshotStaysRemoved(t *testing.T) {
 		spec := tillWithCPUs(1)
 		home := newDestination(n, spec, &spec)
 		promotedAgain := home.standing().claim.Next(offsite.Tenure{Generation: 4, Holder: offsite.Acceptor}, false)
-		n.Must(home.w.storeClaim(spec.UUID, promotedAgain.At(offsite.Released)))
-		store, points, err := home.w.pointsOf(t.Context(), home.standing())
+		n.Must(storeClaim(home.w.service, spec.UUID, promotedAgain.At(offsite.Released)))
+		store, points, err := home.w.service.pointsOf(t.Context(), home.standing())
 		n.Must(err)
 
 		made := 0
@@ -42,7 +42,7 @@ func TestFailedListingExpiresNothingAtHome(t *testing.T) {
 		home := newDestination(n, spec, &spec)
 		home.w.expireAtHome(t.Context(), home.standing(), nil, offsite.Point{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: "NEW"}}})
 
-		_, points, err := home.w.pointsOf(t.Context(), home.standing())
+		_, points, err := home.w.service.pointsOf(t.Context(), home.standing())
 		if err != nil || len(points) != 1 {
 			t.Errorf("%d points are left: %v", len(points), err)
 		}

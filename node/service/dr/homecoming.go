@@ -85,7 +85,7 @@ func (w *worker) reportLeftOut(st standing, point offsite.Point) []string {
 
 // reportInterrupted is reportLeftOut for a takeover whose agent has stopped after it created the guest.
 func (w *worker) reportInterrupted(ctx context.Context, st standing) {
-	_, points, _ := w.pointsOf(ctx, st) // the streaming reports an error
+	_, points, _ := w.service.pointsOf(ctx, st) // the streaming reports an error
 	point, found := offsite.Contents{Points: points}.Find(st.claim.Point)
 	if found {
 		warnings := w.reportLeftOut(st, point)

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"os"
+	"maps"
+	"math"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -14,11 +14,15 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/guest"
 	"vmctl/node/offsite"
+	"vmctl/node/pool"
 	"vmctl/node/records"
-	"vmctl/node/task"
+	"vmctl/node/service"
+	"vmctl/node/service/snapshots"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
+	"vmctl/store"
 	"vmctl/store/durable"
 	"vmctl/vm/disk"
 )
@@ -28,24 +32,33 @@ const storePrefix = "dr:"
 
 func storeName(site string) string { return storePrefix + site }
 
-const (
-	maintenanceInterval = 10 * time.Second
-	// pruneInterval batches the search for unreferenced data, which reads all hash trees.
-	pruneInterval       = time.Hour
-	urgentPruneInterval = 2 * time.Minute
-	scrubInterval       = 7 * 24 * time.Hour
-	urgentScrubInterval = 24 * time.Hour
-	// scrubStamp is a file in a source's repository whose time is that of the last scrub.
-	scrubStamp = "scrubbed"
-)
-
-// inboxes is this node's state of the sources' repositories.
+// inboxes is this node's state of the stores in which points arrive.
 type inboxes struct {
-	mu   sync.Mutex
-	open map[string]*inbox // by source
-	pins map[string]int    // by point
+	node      string
+	stateDir  string
+	guests    *guest.Manager
+	journal   *events.Journal
+	pools     *pool.Manager
+	snapshots *snapshots.Service
+	sources   records.UserSettings[records.DRSource] // only read
+
+	mu      sync.Mutex
+	opened  map[string]*inbox  // by source
+	pins    map[string]int     // by point
+	intakes map[string]*intake // by guest
 }
 
+func newInboxes(base service.Base, db *store.DB, pools *pool.Manager, snapshots *snapshots.Service) *inboxes {
+	return &inboxes{
+		node: base.Node, stateDir: base.StateDir, guests: base.Guests, journal: base.Journal, pools: pools, snapshots: snapshots,
+		sources: sourceSettings(base, db),
+		opened:  map[string]*inbox{},
+		pins:    map[string]int{},
+		intakes: map[string]*intake{},
+	}
+}
+
+// inbox is the repository of one source.
 type inbox struct {
 	dir        string
 	limit      int64
@@ -64,9 +77,6 @@ func (in *inboxes) pin(point string) (unpin func()) {
 	add := func(n int) {
 		in.mu.Lock()
 		defer in.mu.Unlock()
-		if in.pins == nil {
-			in.pins = map[string]int{}
-		}
 		if in.pins[point] += n; in.pins[point] == 0 {
 			delete(in.pins, point)
 		}
@@ -81,58 +91,45 @@ func (in *inboxes) isPinned(point string) bool {
 	return in.pins[point] > 0
 }
 
-// noteGarbage schedules a prune, which comes soon if isUrgent is set.
-func (in *inboxes) noteGarbage(source string, hasGarbage, isUrgent bool) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	if box := in.open[source]; box != nil {
-		box.hasGarbage, box.isFull = box.hasGarbage || hasGarbage, box.isFull || isUrgent
-	}
+// of returns where a guest's points arrive: a source's repository, or at the dialing site this node's snapshot store.
+func (in *inboxes) of(ctx context.Context, st standing) (offsite.Inbox, error) {
+	store, err := in.openStore(ctx, storeName(st.claim.Site))
+	return offsite.Inbox{Store: store, Guest: st.id, Generation: st.claim.Tenure.Generation}, err
 }
 
-func (in *inboxes) beginPrune(box *inbox) (isDue bool) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	since := time.Since(box.pruned)
-	if isDue = box.hasGarbage && (since > pruneInterval || box.isFull && since > urgentPruneInterval); isDue {
-		box.hasGarbage, box.isFull, box.pruned = false, false, time.Now()
-	}
-	return isDue
-}
-
-// OpenStore opens the store with a name that storeName has returned. It returns nil for any other name.
-func (s *Service) OpenStore(ctx context.Context, name string) (*snapshot.Store, error) {
+// openStore opens the store with a name that storeName has returned. It returns nil for any other name.
+func (in *inboxes) openStore(ctx context.Context, name string) (*snapshot.Store, error) {
 	site, isOurs := strings.CutPrefix(name, storePrefix)
 	if !isOurs {
 		return nil, nil
 	}
-	source, err := s.sources.Get(site)
+	source, err := in.sources.Get(site)
 	if err != nil {
 		return nil, err
 	} else if source == nil {
-		return s.Snapshots.Local.Open(ctx)
+		return in.snapshots.Local.Open(ctx)
 	}
-	box, err := s.openInbox(ctx, site, *source, false)
+	box, err := in.open(ctx, site, *source, false)
 	if err != nil {
 		return nil, err
 	}
 	return box.store, nil
 }
 
-// openInbox opens a source's repository. Only `dr accept` creates one, because an unmounted disk looks empty.
-func (s *Service) openInbox(ctx context.Context, name string, source records.DRSource, mayCreate bool) (*inbox, error) {
-	if source.Node != s.Node {
+// open opens a source's repository. Only `dr accept` creates one, because an unmounted disk looks empty.
+func (in *inboxes) open(ctx context.Context, name string, source records.DRSource, mayCreate bool) (*inbox, error) {
+	if source.Node != in.node {
 		return nil, api.Errorf(api.Conflict, "the recovery points of site %s are on node %s", name, source.Node)
 	}
-	poolDir, err := s.Pools.Dir(ctx, source.Pool)
+	poolDir, err := in.pools.Dir(ctx, source.Pool)
 	if err != nil {
 		return nil, err
 	}
-	poolDir = cmp.Or(poolDir, s.StateDir)
+	poolDir = cmp.Or(poolDir, in.stateDir)
 	dir := filepath.Join(poolDir, "dr", name)
-	s.inboxes.mu.Lock()
-	box := s.inboxes.open[name]
-	s.inboxes.mu.Unlock()
+	in.mu.Lock()
+	box := in.opened[name]
+	in.mu.Unlock()
 	if box != nil && box.dir == dir && box.limit == source.Limit && !mayCreate {
 		return box, nil
 	}
@@ -143,7 +140,7 @@ func (s *Service) openInbox(ctx context.Context, name string, source records.DRS
 	directory := &repository.DirectoryBackend{Path: dir, ReservedFreeBytes: snapshot.ReservedFreeBytes(total)}
 	box = &inbox{dir: dir, limit: source.Limit, hasGarbage: true, quota: repository.NewQuotaBackend(directory, cmp.Or(source.Limit, total))}
 	box.quota.ExemptsPrunes = true
-	options := repository.Options{HighCompression: true, LockOwnerID: "dr", PrunesBelowDamage: true, MaintainCatalog: true, FindSpare: s.findSpare}
+	options := repository.Options{HighCompression: true, LockOwnerID: "dr", PrunesBelowDamage: true, MaintainCatalog: true, FindSpare: in.findSpare}
 	opened, err := repository.Open(ctx, box.quota, options)
 	if errors.Is(err, repository.ErrUnreachable) && mayCreate {
 		files := durable.FileSystem{}
@@ -153,110 +150,80 @@ func (s *Service) openInbox(ctx context.Context, name string, source records.DRS
 	}
 	if err != nil {
 		return nil, api.Errorf(api.Failed, "open the recovery points of site %s: %v", name, err).
-			WithHint("If they are lost for good, `vmctl dr accept %s` on node %s begins anew.", name, s.Node)
+			WithHint("If they are lost for good, `vmctl dr accept %s` on node %s begins anew.", name, in.node)
 	}
 	box.store = snapshot.NewStore(opened)
-	s.inboxes.mu.Lock()
-	defer s.inboxes.mu.Unlock()
-	if s.inboxes.open == nil {
-		s.inboxes.open = map[string]*inbox{}
-	}
-	s.inboxes.open[name] = box
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	in.opened[name] = box
 	return box, nil
 }
 
-// maintain frees the space of removed points and finds damaged ones, until ctx is done.
-func (s *Service) maintain(ctx context.Context) {
-	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, maintenanceInterval, func() { s.removeStalePoints(ctx) }) })()
-	defer task.Start(ctx, func(ctx context.Context) { s.maintainEach(ctx, time.Hour, s.scrubIfDue) })()
-	s.maintainEach(ctx, maintenanceInterval, s.pruneIfDue)
-}
-
-func (s *Service) maintainEach(ctx context.Context, interval time.Duration, do func(context.Context, string, *inbox) error) {
-	task.Every(ctx, interval, func() {
-		sources, _ := s.sources.All() // Run reports an error
-		for name, source := range sources {
-			box, err := s.openInbox(ctx, name, source, false)
-			if err != nil {
-				continue // another node's, or the next point reports it
-			}
-			if err := do(ctx, name, box); err != nil && ctx.Err() == nil {
-				s.Journal.RecordThrottled(events.Warning, "dr-damaged", "", fmt.Sprintf("cannot maintain the recovery points of site %s: %s", name, describe(err)))
-			}
-		}
-	})
-}
-
-// pruneIfDue also removes the records that are damaged, which nothing could restore, and which would stop every prune.
-func (s *Service) pruneIfDue(ctx context.Context, source string, box *inbox) error {
-	if err := s.checkStreamedRecords(ctx, source, box.store); err != nil {
-		return err
-	}
-	if !s.inboxes.beginPrune(box) {
-		return box.store.FinishPrune(ctx)
-	}
-	err := s.checkRecordsPresent(ctx, source, box)
-	if err == nil {
-		_, err = box.store.Prune(ctx)
-	}
-	for _, key := range snapshot.UnreadableSnapshotKeys(err) {
-		if box.store.Remove(ctx, key) == nil {
-			s.Journal.Record(events.Alarm, "dr-damaged", "", fmt.Sprintf("the damaged record %s of a recovery point of site %s was removed", key, source))
-		}
-	}
-	box.isDamaged.Store(errors.Is(err, repository.ErrDamaged))
-	s.inboxes.noteGarbage(source, err != nil, false)
-	if box.isDamaged.Load() {
-		return fmt.Errorf("%w; no space is freed until that is repaired, or `vmctl backup check %s --accept-loss` gives it up", err, storeName(source))
-	}
+// create opens a source's repository, and makes one if there is none.
+func (in *inboxes) create(ctx context.Context, name string, source records.DRSource) error {
+	_, err := in.open(ctx, name, source, true)
 	return err
 }
 
-// scrubIfDue reads all of a repository once a week. The next point fetches the damaged blocks that have no spare.
-func (s *Service) scrubIfDue(ctx context.Context, source string, box *inbox) error {
-	stamp := filepath.Join(box.dir, scrubStamp)
-	info, err := os.Stat(stamp)
-	interval := scrubInterval
-	if box.isDamaged.Load() {
-		interval = urgentScrubInterval
+// locate returns the directory and the store of a source's repository.
+func (in *inboxes) locate(ctx context.Context, name string, source records.DRSource) (string, *snapshot.Store, error) {
+	box, err := in.open(ctx, name, source, false)
+	if err != nil {
+		return "", nil, err
 	}
-	if err == nil && time.Since(info.ModTime()).Abs() < interval {
-		return nil
-	}
-	if err == nil {
-		if err := s.scrub(ctx, source, box); err != nil {
-			return err
-		}
-	}
-	return os.WriteFile(stamp, nil, 0o600)
+	return box.dir, box.store, nil
 }
 
-func (s *Service) scrub(ctx context.Context, source string, box *inbox) error {
-	broken, err := box.store.Scrub(ctx)
-	if len(broken) > 0 {
-		text := fmt.Sprintf("%d disks in recovery points of site %s are damaged; new points are complete again. Check the drive of %s",
-			len(broken), source, box.dir)
-		s.Journal.Record(events.Alarm, "dr-damaged", "", text)
+func (in *inboxes) usedBytes(ctx context.Context, name string, source records.DRSource) (int64, error) {
+	box, err := in.open(ctx, name, source, false)
+	if err != nil {
+		return 0, err
 	}
-	return err
+	return box.quota.UsedBytes(ctx)
 }
 
-// removeStalePoints frees this node's store of the points of guests that have left it, or are no longer replicated.
-func (s *Service) removeStalePoints(ctx context.Context) {
-	all, _ := s.standings() // Run reports an error
-	for _, st := range all {
-		if st.enabled != nil && !st.claim.IsOwn && (st.progress == nil || st.progress.Point == "") {
-			continue // the database was lost, and no longer says which point is the last
-		}
-		isSettled := st.claim.Stage == offsite.Released || st.claim.Stage == offsite.Held
-		isHere := s.responsibleNode(st) == s.Node
-		isNeeded := isHere && st.isReplicating() && (st.claim.IsHeld() && st.guest != nil || !st.claim.IsOwn && st.site != nil)
-		if w := s.workerOf(st.id); isSettled && !isNeeded && s.Snapshots.Local.Exists() {
-			var last string // a guest may return before its new owner has sent a point
-			if st.progress != nil && (st.source == nil || st.claim.IsHeld()) && (st.guest != nil || !st.claim.IsHeld()) {
-				last = st.progress.Point
-			}
-			w.removeLocalPoints(ctx, last)
+// repositoryDir returns the directory of a source's repository, or "" if this node has not opened one.
+func (in *inboxes) repositoryDir(source string) string {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if box := in.opened[source]; box != nil {
+		return box.dir
+	}
+	return ""
+}
+
+// openedStores returns the sources' repositories that this agent has opened, by the names that openStore takes.
+func (in *inboxes) openedStores() map[string]*snapshot.Store {
+	in.mu.Lock()
+	open := maps.Clone(in.opened)
+	in.mu.Unlock()
+
+	stores := map[string]*snapshot.Store{}
+	for name, box := range open {
+		source, err := in.sources.Get(name)
+		if err == nil && source != nil && source.Node == in.node {
+			stores[storeName(name)] = box.store
 		}
 	}
+	return stores
+}
+
+// findSpare is the repository.SpareFunc of the sources' repositories.
+func (in *inboxes) findSpare(ctx context.Context, ref repository.BlockRef) ([]byte, error) {
+	return in.snapshots.Local.FindSpare(ctx, ref)
+}
+
+// roomFor returns how many bytes the store of a guest's points can still take, or 0 if that is unknown.
+func (in *inboxes) roomFor(ctx context.Context, st standing, reserve int64) int64 {
+	dir, belowLimit := in.stateDir, int64(math.MaxInt64)
+	if st.source != nil {
+		box, err := in.open(ctx, st.claim.Site, *st.source, false)
+		if err != nil {
+			return 0
+		}
+		used, _ := box.quota.UsedBytes(ctx) // the last count is good enough
+		dir, belowLimit = box.dir, cmp.Or(box.limit, belowLimit)-used
+	}
+	free, total, _ := disk.FileSystemSpace(dir)
+	return max(0, min(belowLimit, free-snapshot.ReservedFreeBytes(total)-reserve))
 }

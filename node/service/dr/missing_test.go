@@ -16,11 +16,11 @@ func TestMissingRecordsSuspendThePrune(t *testing.T) {
 	withShop(t, func(t *testing.T, _ shop) {
 		hq := withEmptyDatabase(t, "", map[string]string{"dr": ofRelease})
 		hq.acceptLeeds(api.DRAcceptOptions{})
-		box := hq.dr.inboxes.open["leeds"]
+		box := hq.dr.inboxes.opened["leeds"]
 		prune := func() (packs []string, _ error) {
 			box.hasGarbage = true
 			box.pruned = time.Time{}
-			err := hq.dr.pruneIfDue(t.Context(), "leeds", box)
+			err := hq.dr.inboxes.pruneIfDue(t.Context(), "leeds", box)
 			packs, _ = filepath.Glob(filepath.Join(box.dir, "packs/*/*"))
 			return packs, err
 		}

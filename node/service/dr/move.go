@@ -49,7 +49,7 @@ func (s *Service) Move(ctx context.Context, guestName, site string, o api.DRMove
 		return work, err
 	}
 	w, attempt := s.workerOf(st.id), "move "+st.name()
-	if node := s.responsibleNode(st); node != s.Node {
+	if node := s.claims.responsibleNode(st); node != s.Node {
 		return work, api.Errorf(api.Conflict, "%s: node %s has become responsible for it", attempt, node).WithHint("Try again.")
 	}
 	request := offsite.MoveRequest{ID: rand.Text(), Name: o.As, StopTimeout: service.Seconds(o.StopTimeoutSeconds), Size: offsite.Size(o.GuestSize)}
@@ -74,7 +74,7 @@ func (s *Service) Move(ctx context.Context, guestName, site string, o api.DRMove
 		}
 	}
 	if err == nil {
-		st, err = s.standingOf(st.id)
+		st, err = s.claims.standingOf(st.id)
 	}
 	if err != nil {
 		return work, service.Prefixed(attempt, fromSite(st.claim.Site, err))
@@ -100,7 +100,7 @@ func (s *Service) Move(ctx context.Context, guestName, site string, o api.DRMove
 
 // discover makes a site that was rebuilt know a guest that the other site holds.
 func (s *Service) discover(ctx context.Context, guestName, site string, work *api.DRProgress) (standing, error) {
-	st, err := s.withSite(standing{}, site)
+	st, err := s.claims.withSite(standing{}, site)
 	if err != nil || st.site == nil {
 		return st, cmp.Or(err, errNoSite(site))
 	}
@@ -126,7 +126,7 @@ func (s *Service) discover(ctx context.Context, guestName, site string, work *ap
 	if err != nil {
 		return st, err
 	}
-	return s.standingOf(st.id)
+	return s.claims.standingOf(st.id)
 }
 
 // requestMove asks the holder to hand the guest over, and waits until it has. The holder gives up if the request is withdrawn.
@@ -137,10 +137,10 @@ func (w *worker) requestMove(ctx context.Context, st standing, request offsite.M
 		}
 		mapped := *st.enabled
 		mapped.Networks, mapped.Pools = o.Networks, o.Pools
-		if err := w.checkMapping(mapping); err != nil {
+		if err := w.service.checkMapping(mapping); err != nil {
 			return err
 		}
-		if err := w.enabled.Set(w.id, &mapped); err != nil {
+		if err := w.claims.setEnabled(w.id, &mapped); err != nil {
 			return err
 		}
 	}
@@ -196,7 +196,7 @@ func (w *worker) moveOnRequest(ctx context.Context, request offsite.MoveRequest)
 
 // handOver sends the guest's last state, and gives the guest up. The caller must hold w.sending.
 func (w *worker) handOver(ctx context.Context, request offsite.MoveRequest, report func(api.DRPhase, int64)) (warnings []string, _ error) {
-	st, err := w.standingOf(w.id)
+	st, err := w.claims.standingOf(w.id)
 	if err != nil {
 		return nil, err
 	}
@@ -261,7 +261,7 @@ func (w *worker) finishOwnMove(ctx context.Context, g *guest.Guest, op storedMov
 	if !op.Committed && op.Params.Starts {
 		w.clearances.permit(w.id)
 	}
-	_, err := w.finishMove(ctx, g, op)
+	_, err := w.service.finishMove(ctx, g, op)
 	return err
 }
 
@@ -286,7 +286,7 @@ func (w *worker) commitMove(ctx context.Context, g *guest.Guest, op *guest.Opera
 	if g.ShouldRun() || g.IsRunning() || point.Time.Before(stoppedAt) && !snapshots.IsUnchanged(g, point) {
 		return warnings, api.Errorf(api.Conflict, "it has changed after its last point").WithHint("Try again.")
 	}
-	st, err := w.standingOf(w.id)
+	st, err := w.claims.standingOf(w.id)
 	if err != nil || !st.claim.IsHeld() {
 		return warnings, cmp.Or(err, error(api.Errorf(api.Conflict, "the other site has promoted it meanwhile")))
 	}
@@ -302,7 +302,7 @@ func (w *worker) sendPatiently(ctx context.Context, request offsite.MoveRequest,
 	var obstacle error
 	report(api.DRSending, 0)
 	for patientUntil := time.Now().Add(linePatience); time.Now().Before(patientUntil); {
-		st, err := w.standingOf(w.id)
+		st, err := w.claims.standingOf(w.id)
 		now := w.state()
 		switch {
 		case err != nil:
@@ -349,17 +349,17 @@ func (s *Service) finishMove(ctx context.Context, g *guest.Guest, op storedMove)
 		return false, err
 	}
 	kept := s.workerOf(g.ID).fingerprint(ctx, s.Node, op.Params.Point)
-	s.claimMu.Lock()
-	st, err := s.standingOf(g.ID)
+	lock := s.claims.lock(g.ID)
+	st, err := s.claims.standingOf(g.ID)
 	if err == nil && st.claim.Tenure.Generation < op.Params.Generation {
 		move := op.Params
 		tenure := offsite.Tenure{Generation: move.Generation, Holder: move.Holder, HandoverPoint: move.Point, Starts: move.Starts, Name: move.Name}
 		st.claim.Kept = kept
-		if err = s.storeClaim(g.ID, st.claim.Next(tenure, false)); err == nil {
+		if err = lock.store(st.claim.Next(tenure, false)); err == nil {
 			s.Journal.Record(events.Info, "dr-moved", g.Name(), fmt.Sprintf("%s was handed over to site %s", g.Name(), move.Site))
 		}
 	}
-	s.claimMu.Unlock()
+	lock.unlock()
 	s.Peers.SyncAll(ctx)
 	return true, err
 }

@@ -134,7 +134,7 @@ func (d *openDisk) close() {
 
 // FindStored implements attachments.Archive. It searches the points on this node, and those of g at the other site.
 func (s *Service) FindStored(ctx context.Context, g *guest.Guest, reference string) (found []snapshots.Stored, failure error) {
-	all, err := s.standings()
+	all, err := s.claims.standings()
 	if err != nil || len(reference) < snapshots.MinIDPrefix {
 		return nil, err
 	}
@@ -164,7 +164,7 @@ func (s *Service) OpenAttached(ctx context.Context, a specs.Attachment) (*snapsh
 	if !isPoint {
 		return nil, nil
 	}
-	st, err := s.withSite(standing{id: a.Guest}, site)
+	st, err := s.claims.withSite(standing{id: a.Guest}, site)
 	if err != nil {
 		return nil, err
 	}

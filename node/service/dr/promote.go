@@ -167,13 +167,13 @@ func (s *Service) checkPromotable(c candidate, o api.DRPromoteOptions) error {
 func (w *worker) claimByForce(ctx context.Context, began time.Time, o api.DRPromoteOptions, mapping offsite.Mapping,
 ) (claim offsite.Claim, point offsite.Point, err error) {
 	attempt := func() (isDone bool, _ error) {
-		w.claimMu.Lock()
-		defer w.claimMu.Unlock()
-		st, err := w.standingOf(w.id)
+		lock := w.claims.lock(w.id)
+		defer lock.unlock()
+		st, err := w.claims.standingOf(w.id)
 		if err != nil {
 			return true, err
 		}
-		heard := cmp.Or(w.reportedRunning, w.Peers.AgentStarted())
+		heard := cmp.Or(lock.reportedRunning(), w.Peers.AgentStarted())
 		switch {
 		case st.claim.IsHeld() && st.guest != nil:
 			return true, api.Errorf(api.Conflict, "promote %s: this site has taken it over meanwhile", st.name())
@@ -183,7 +183,7 @@ func (w *worker) claimByForce(ctx context.Context, began time.Time, o api.DRProm
 		case time.Since(heard) < promotionSilence:
 			return false, nil
 		}
-		_, points, err := w.pointsOf(ctx, st) // a newer one may have arrived
+		_, points, err := w.service.pointsOf(ctx, st) // a newer one may have arrived
 		if err == nil {
 			point, err = choosePoint(st, points, o.Point)
 		}
@@ -192,13 +192,14 @@ func (w *worker) claimByForce(ctx context.Context, began time.Time, o api.DRProm
 		}
 		generation := offsite.NextGeneration(st.claim.Tenure.Generation, st.self())
 		claim = st.claim.Next(offsite.Tenure{Generation: generation, Holder: st.self(), Starts: !point.Spec.Template, Name: o.As}, true)
-		claim.Point, claim.Mapping, w.promoted = point.ID, mapping, generation
+		claim.Point, claim.Mapping = point.ID, mapping
+		lock.notePromoted(generation)
 		claim.Size = offsite.Size(o.GuestSize)
 		if st.source != nil {
 			claim.Kept = offsite.Fingerprint{} // a source's history may lack the point of the handover
 			claim.IsAnnounced = st.claim.IsOwn && !st.claim.IsUntold() || st.isHandedOver()
 		}
-		return true, w.storeClaim(w.id, claim)
+		return true, lock.store(claim)
 	}
 	for {
 		if isDone, err := attempt(); isDone {

@@ -26,9 +26,9 @@ const unnamedSite = "unnamed"
 
 // adopt stores a claim unless the database has a later one. The claim comes last, so that an interrupted call is repeated.
 func (s *Service) adopt(id string, file claimFile) error {
-	s.claimMu.Lock()
-	defer s.claimMu.Unlock()
-	st, err := s.standingOf(id)
+	lock := s.claims.lock(id)
+	defer lock.unlock()
+	st, err := s.claims.standingOf(id)
 	if err != nil {
 		return err
 	}
@@ -37,18 +37,18 @@ func (s *Service) adopt(id string, file claimFile) error {
 			return nil
 		}
 		st.claim.WasHeld = true
-		return s.storeClaim(id, st.claim)
+		return lock.store(st.claim)
 	}
 
 	if file.RPO > 0 && st.progress == nil {
-		err = s.updateProgress(id, func(p *progress) { *p = progress{Name: plain(file.Name), RPO: file.RPO} })
+		err = s.claims.updateProgress(id, func(p *progress) { *p = progress{Name: plain(file.Name), RPO: file.RPO} })
 	}
 	if err == nil && file.Enabled != nil && st.enabled == nil {
 		file.Enabled.StartsIfUnreachable = false // a site that is not added yet would count as unreachable
-		err = s.enabled.Set(id, file.Enabled)
+		err = s.claims.setEnabled(id, file.Enabled)
 	}
 	if err == nil && file.Enabled == nil && file.RPO > 0 && file.Claim.IsOwn {
-		err = s.doubts.Set(id, &doubt{Site: file.Claim.Site})
+		err = s.doubts.mark(id, file.Claim.Site)
 	}
 	if err != nil {
 		return err
@@ -58,12 +58,12 @@ func (s *Service) adopt(id string, file claimFile) error {
 		file.Claim.Site = st.claim.Site
 	}
 	file.Claim.IsAnnounced = true
-	return s.storeClaim(id, file.Claim)
+	return lock.store(file.Claim)
 }
 
 // recallClaim adopts the files in a guest's directory and in the repository of a source, which may be "".
 func (s *Service) recallClaim(id, source string) error {
-	if dir := s.repositoryDir(source); dir != "" {
+	if dir := s.inboxes.repositoryDir(source); dir != "" {
 		file, err := readSidecar[claimFile](filepath.Join(dir, claimFilePrefix+id))
 		if err == nil { // otherwise the points stand in for it
 			file.Claim.Site = source
@@ -73,7 +73,7 @@ func (s *Service) recallClaim(id, source string) error {
 		}
 	}
 
-	path := filepath.Join(s.guestDir(id), claimFileName)
+	path := filepath.Join(guestDir(s.StateDir, id), claimFileName)
 	info, err := os.Stat(path)
 	if err != nil || !info.Mode().IsRegular() {
 		return nil // a directory that fails is no sign of replication, and the database still decides
@@ -81,7 +81,7 @@ func (s *Service) recallClaim(id, source string) error {
 
 	file, err := readSidecar[claimFile](path)
 	if err != nil {
-		return s.doubtIfUnclaimed(id, "")
+		return s.doubts.markIfUnclaimed(id, "")
 	}
 	return s.adopt(id, file)
 }
@@ -92,12 +92,12 @@ func (s *Service) Recall(ctx context.Context, id, name string) (warnings []strin
 		return nil, err
 	}
 	if s.hasTraces(ctx, id) {
-		if err := s.doubtIfUnclaimed(id, ""); err != nil {
+		if err := s.doubts.markIfUnclaimed(id, ""); err != nil {
 			return nil, err
 		}
 	}
 
-	st, err := s.standingOf(id)
+	st, err := s.claims.standingOf(id)
 	if err == nil && st.claim.Tenure.Generation > 0 && !st.claim.WasHeld { // the disks show that it was
 		st.claim.WasHeld = true
 		err = s.adopt(id, st.claimFile())
@@ -106,7 +106,7 @@ func (s *Service) Recall(ctx context.Context, id, name string) (warnings []strin
 		return nil, err
 	}
 
-	doubted, err := s.doubts.Get(id)
+	doubted, err := s.doubts.of(id)
 	switch {
 	case st.claim.IsFenced():
 		warnings = append(warnings, fmt.Sprintf("%s has gone to site %s, and cannot start from these disks; see `vmctl dr status`", name, st.claim.Site))
@@ -171,7 +171,7 @@ func claimOfPoint(st standing, point offsite.Point, site string) claimFile {
 
 // listAgain makes a guest appear in the status, with its newest point.
 func (s *Service) listAgain(newest offsite.Point) error {
-	return s.updateProgress(newest.VM, func(p *progress) {
+	return s.claims.updateProgress(newest.VM, func(p *progress) {
 		p.Name = cmp.Or(p.Name, plain(newest.Spec.Name))
 		if p.Point == "" {
 			p.Point = newest.ID
@@ -182,19 +182,19 @@ func (s *Service) listAgain(newest offsite.Point) error {
 
 // recallSettings returns the settings of a new source whose repository may exist. The default retention could expire its points.
 func (s *Service) recallSettings(ctx context.Context, name string, defaults records.DRSource) records.DRSource {
-	box, err := s.openInbox(ctx, name, defaults, false)
+	dir, store, err := s.inboxes.locate(ctx, name, defaults)
 	if err != nil {
 		return defaults
 	}
 
-	saved, err := readSidecar[records.DRSource](filepath.Join(box.dir, sourceFileName))
+	saved, err := readSidecar[records.DRSource](filepath.Join(dir, sourceFileName))
 	if err == nil {
 		saved.Node = defaults.Node
 		saved.Pool = defaults.Pool
 		return saved
 	}
 
-	all, _ := receivedPoints(ctx, box.store) // recallGuests reports an error
+	all, _ := receivedPoints(ctx, store) // recallGuests reports an error
 	for _, points := range all {
 		span := points[len(points)-1].Received.Sub(points[0].Received)
 		defaults.KeepDays = min(max(defaults.KeepDays, int(span/(24*time.Hour))+1), maxKeepDays)
@@ -204,11 +204,11 @@ func (s *Service) recallSettings(ctx context.Context, name string, defaults reco
 
 // recallGuests makes the guests in a source's repository known. It must precede the source's first session.
 func (s *Service) recallGuests(ctx context.Context, name string, source records.DRSource) error {
-	box, err := s.openInbox(ctx, name, source, false)
+	dir, store, err := s.inboxes.locate(ctx, name, source)
 	if err != nil {
 		return err
 	}
-	entries, err := os.ReadDir(box.dir)
+	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return err
 	}
@@ -222,7 +222,7 @@ func (s *Service) recallGuests(ctx context.Context, name string, source records.
 		}
 	}
 
-	all, err := receivedPoints(ctx, box.store)
+	all, err := receivedPoints(ctx, store)
 	for _, points := range all {
 		err = errors.Join(err, s.recallFromPoint(name, points[len(points)-1]))
 	}
@@ -233,7 +233,7 @@ func (s *Service) recallFromPoint(source string, newest offsite.Point) error {
 	if err := s.recallClaim(newest.VM, ""); err != nil {
 		return err
 	}
-	st, err := s.standingOf(newest.VM)
+	st, err := s.claims.standingOf(newest.VM)
 	isOfAnotherSite := st.claim.Site != source && (st.site != nil || st.source != nil)
 	if err != nil || isOfAnotherSite {
 		return err
@@ -267,7 +267,7 @@ func (s *Service) findOrRecall(ctx context.Context, name, site string) (_ standi
 	var file claimFile
 	for id, points := range all {
 		newest := points[len(points)-1]
-		st, err := s.standingOf(id)
+		st, err := s.claims.standingOf(id)
 		if err == nil && st.claim.Tenure.Generation == 0 && (id == name || newest.Spec.Name == name) {
 			matches = append(matches, st)
 			file = claimOfPoint(st, newest, site)
@@ -275,7 +275,7 @@ func (s *Service) findOrRecall(ctx context.Context, name, site string) (_ standi
 	}
 	st, err = onlyOne(name, matches)
 	if err == nil {
-		st, err = s.withSite(st, site)
+		st, err = s.claims.withSite(st, site)
 	}
 	if err != nil {
 		return st, nil, err

@@ -74,11 +74,11 @@ func TestRegisteredGuestDoesNotRunTwice(t *testing.T) {
 			s.Must(s.dr.enable(s.id, "till", records.DRGuest{RPO: time.Minute, StartsIfUnreachable: true}))
 		}, "has not confirmed"},
 		"held by hq": {func(s shop) {
-			s.Must(s.dr.enabled.Set(s.id, nil))
+			s.Must(s.dr.claims.setEnabled(s.id, nil))
 			s.holdForLeeds(time.Minute)
 		}, "has not confirmed"},
 		"damaged": {func(s shop) {
-			s.Must(os.WriteFile(filepath.Join(s.dr.guestDir(s.id), claimFileName), []byte("rot"), 0o600))
+			s.Must(os.WriteFile(filepath.Join(guestDir(s.dr.StateDir, s.id), claimFileName), []byte("rot"), 0o600))
 		}, "has not confirmed"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -111,7 +111,7 @@ func TestRegisteredGuestWithoutASiteStarts(t *testing.T) {
 func TestGuestThatOnlyTheOtherSiteRemembersAsks(t *testing.T) {
 	withShop(t, func(_ *testing.T, s shop) {
 		id := s.MustCreate(agenttest.Spec("restored", specs.ProtectNone))
-		s.Must(s.dr.doubtListed("away", offsite.Listing{Guests: map[string]string{id: "db"}}))
+		s.Must(s.dr.doubts.markListed("away", offsite.Listing{Guests: map[string]string{id: "db"}}))
 		s.WantRefusal(s.Do("restored", api.Start), api.Unsafe, "has not confirmed")
 	})
 }
@@ -120,7 +120,7 @@ func TestOlderDatabaseLearnsFromTheDisks(t *testing.T) {
 	withShop(t, func(_ *testing.T, s shop) {
 		s.claim(1, offsite.Held, true)
 		s.claim(2, offsite.Released, true)
-		s.Must(s.dr.claims.Set(s.id+"/a/1", nil))
+		s.Must(s.dr.claims.table.Set(s.id+"/a/1", nil))
 		s.dr.keepSidecars()
 		s.WantRefusal(s.Do("till", api.Start), api.Unsafe, "would run twice")
 	})
@@ -129,7 +129,7 @@ func TestOlderDatabaseLearnsFromTheDisks(t *testing.T) {
 func TestTakeoverSparesUnregisteredDisks(t *testing.T) {
 	withShop(t, func(t *testing.T, s shop) {
 		s = s.loseDatabase("guests")
-		st, err := s.dr.standingOf(s.id)
+		st, err := s.dr.claims.standingOf(s.id)
 		s.Must(err)
 		s.WantRefusal(s.dr.checkPromotable(candidate{standing: st}, api.DRPromoteOptions{}), api.Unsafe, "vm register")
 		s.WantRefusal(s.dr.workerOf(s.id).takeOver(t.Context(), st), api.Unsafe, "vm register")
@@ -170,7 +170,7 @@ func TestDamagedSidecarsLeaveThePoints(t *testing.T) {
 		st, err := hq.dr.find("till", "")
 		hq.Must(err)
 		for _, name := range []string{sourceFileName, claimFilePrefix + st.id} {
-			hq.Must(os.Truncate(filepath.Join(hq.dr.repositoryDir("leeds"), name), 40))
+			hq.Must(os.Truncate(filepath.Join(hq.dr.inboxes.repositoryDir("leeds"), name), 40))
 		}
 
 		hq = hq.loseDatabase("dr")

@@ -14,15 +14,9 @@ import (
 	"vmctl/snapshot/repository"
 )
 
-// inboxOf returns where a guest's points arrive: a source's repository, or at the dialing site this node's snapshot store.
-func (s *Service) inboxOf(ctx context.Context, st standing) (offsite.Inbox, error) {
-	store, err := s.OpenStore(ctx, storeName(st.claim.Site))
-	return offsite.Inbox{Store: store, Guest: st.id, Generation: st.claim.Tenure.Generation}, err
-}
-
 // pointsOf returns the points from which this node could start a guest, oldest first.
 func (s *Service) pointsOf(ctx context.Context, st standing) (*snapshot.Store, []offsite.Point, error) {
-	inbox, err := s.inboxOf(ctx, st)
+	inbox, err := s.inboxes.of(ctx, st)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -42,7 +36,7 @@ func (w *worker) readInbox(ctx context.Context, st standing) (contents offsite.C
 	if st.claim.IsHeld() {
 		return contents
 	}
-	if inbox, err := w.inboxOf(ctx, st); err == nil { // the next point reports an error
+	if inbox, err := w.inboxes.of(ctx, st); err == nil { // the next point reports an error
 		contents, _ = inbox.List(ctx)
 	}
 	w.update(func(now *workerState) { now.newest, now.incomplete = contents.Newest().ID, contents.Incomplete() })
@@ -51,10 +45,10 @@ func (w *worker) readInbox(ctx context.Context, st standing) (contents offsite.C
 
 // receive stores a point, and applies retention.
 func (w *worker) receive(ctx context.Context, offer offsite.Offer, receive func(offsite.Inbox) (offsite.Point, error)) error {
-	w.receiving.Lock()
-	defer w.receiving.Unlock()
+	w.intake.lock()
+	defer w.intake.unlock()
 	taken := time.Now().Add(-max(0, offer.Age))
-	st, err := w.standingOf(w.id)
+	st, err := w.claims.standingOf(w.id)
 	if err != nil {
 		return err
 	}
@@ -62,20 +56,20 @@ func (w *worker) receive(ctx context.Context, offer offsite.Offer, receive func(
 	if !isAwaited && (st.claim.IsOwn || st.claim.Stage != offsite.Released) {
 		return api.Errorf(api.Conflict, "it takes no points of %s in generation %d", st.name(), st.claim.Tenure.Generation)
 	}
-	defer w.footprint.Store(nil)
-	inbox, err := w.inboxOf(ctx, st)
+	defer w.intake.forgetFootprint()
+	inbox, err := w.inboxes.of(ctx, st)
 	if err == nil {
-		inbox.Reserve, err = w.promotionReserve(ctx, st, offer)
+		inbox.Reserve, err = w.service.promotionReserve(ctx, st, offer)
 	}
 	if err != nil {
 		w.report(ctx, ofReceiving, err)
 		return err
 	}
 	var point offsite.Point
-	room := func() int64 { return w.roomFor(ctx, st, inbox.Reserve) }
-	if err = w.shortage.refusal(room); err == nil || offer.Move != nil {
+	room := func() int64 { return w.inboxes.roomFor(ctx, st, inbox.Reserve) }
+	if err = w.intake.refusal(room); err == nil || offer.Move != nil {
 		point, err = receive(inbox)
-		w.shortage.note(err, room)
+		w.intake.noteArrival(err, room)
 	}
 	contents := w.readInbox(ctx, st)
 	if errors.Is(err, offsite.ErrDisconnected) {
@@ -94,7 +88,7 @@ func (w *worker) receive(ctx context.Context, offer offsite.Offer, receive func(
 		return err
 	}
 	if point.ID == contents.Newest().ID {
-		err = w.updateProgress(w.id, func(p *progress) { p.Point, p.Taken, p.SentBytes = point.ID, taken, 0 })
+		err = w.claims.updateProgress(w.id, func(p *progress) { p.Point, p.Taken, p.SentBytes = point.ID, taken, 0 })
 	}
 	if err != nil || offer.Move == nil {
 		return err
@@ -108,7 +102,7 @@ func (w *worker) receive(ctx context.Context, offer offsite.Offer, receive func(
 func (w *worker) expire(ctx context.Context, st standing, inbox offsite.Inbox, points []offsite.Point, isFull bool) {
 	var err error
 	expired := offsite.Expired(points, st.source.KeepDays, offsite.ReadClock())
-	expired = slices.DeleteFunc(expired, func(p offsite.Point) bool { return w.isInUse(p.Snapshot) })
+	expired = slices.DeleteFunc(expired, func(p offsite.Point) bool { return w.service.isInUse(p.Snapshot) })
 	for _, point := range expired {
 		err = errors.Join(err, inbox.Store.Remove(ctx, point.Key))
 	}
@@ -120,7 +114,7 @@ func (w *worker) expire(ctx context.Context, st standing, inbox offsite.Inbox, p
 
 // isInUse reports whether a guest, a command or a handover needs a point.
 func (s *Service) isInUse(point snapshot.Snapshot) bool {
-	st, err := s.standingOf(point.VM)
+	st, err := s.claims.standingOf(point.VM)
 	isAwaited := st.claim.Point == point.ID && st.claim.Stage < offsite.Held &&
 		(st.claim.IsOwn || st.progress == nil || st.progress.Arrived < st.claim.Tenure.Generation)
 	standsForGuest := st.awaitsRemoval() && st.claim.Tenure.HandoverPoint == point.ID // see removeMoved
@@ -129,7 +123,7 @@ func (s *Service) isInUse(point snapshot.Snapshot) bool {
 
 // serveReads lets a source list its guests and their points, and read those.
 func (s *Service) serveReads(ctx context.Context, source, id string, session *offsite.Session) error {
-	st, err := s.withSite(standing{id: id}, source)
+	st, err := s.claims.withSite(standing{id: id}, source)
 	if err != nil || st.source == nil {
 		return cmp.Or(err, errNoSite(source))
 	}
@@ -158,7 +152,7 @@ func (s *Service) serveReads(ctx context.Context, source, id string, session *of
 // list describes the points of a guest, or a source's guests if st has none.
 func (s *Service) list(ctx context.Context, st standing) (listing offsite.Listing, _ error) {
 	if st.id == "" {
-		all, err := s.standings()
+		all, err := s.claims.standings()
 		listing.Guests = map[string]string{}
 		listing.Settings = map[string]offsite.Settings{}
 		for _, other := range all {

@@ -40,7 +40,7 @@ func (w *worker) release(ctx context.Context, st standing) error {
 	if w.readInbox(ctx, st); ctx.Err() != nil {
 		return ctx.Err()
 	}
-	return w.amend(claim.Tenure, func(c *offsite.Claim) { c.Stage, c.Former, c.Kept = offsite.Released, claim.Former, claim.Kept })
+	return w.claims.amend(w.id, claim.Tenure, func(c *offsite.Claim) { c.Stage, c.Former, c.Kept = offsite.Released, claim.Former, claim.Kept })
 }
 
 // formerSpec returns the spec of this site's former guest, which a user can still change, or nil.
@@ -93,7 +93,7 @@ func (w *worker) keepCopy(ctx context.Context, st standing, store *snapshot.Stor
 	if all, err := store.ListOfGuest(ctx, w.id); err != nil || slices.ContainsFunc(all, func(s snapshot.Snapshot) bool { return s.Name == name }) {
 		return err
 	}
-	local, _, _ := w.localize(st, point, "", offsite.Mapping{})
+	local, _, _ := w.service.localize(st, point, "", offsite.Mapping{})
 	spec := snapshots.InstantRestoreSpec(local)
 	host, _ := w.Hardware.For(ctx, spec)
 	spec.UUID = w.id
@@ -110,9 +110,9 @@ func (w *worker) keepCopy(ctx context.Context, st standing, store *snapshot.Stor
 
 // importHandoverPoint makes the guest's last state at this site a part of its history, and the base of the next transfer.
 func (w *worker) importHandoverPoint(ctx context.Context, st standing) error {
-	w.receiving.Lock()
-	defer w.receiving.Unlock()
-	inbox, err := w.inboxOf(ctx, st)
+	w.intake.lock()
+	defer w.intake.unlock()
+	inbox, err := w.inboxes.of(ctx, st)
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (w *worker) removeMoved(ctx context.Context, st standing) error {
 	if st.progress == nil || st.progress.Arrived != st.claim.Tenure.Generation || st.progress.Point == st.claim.Tenure.HandoverPoint {
 		return nil
 	}
-	_, points, err := w.pointsOf(ctx, st)
+	_, points, err := w.service.pointsOf(ctx, st)
 	if i := slices.IndexFunc(points, func(p offsite.Point) bool { return p.ID == st.claim.Tenure.HandoverPoint }); i < 0 || i == len(points)-1 {
 		return err
 	}

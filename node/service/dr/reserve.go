@@ -45,7 +45,7 @@ func (s *Service) promotionReserve(ctx context.Context, st standing, offer offsi
 		return 0, nil
 	}
 
-	s.workerOf(st.id).footprint.Store(nil)
+	s.inboxes.intakeOf(st.id).forgetFootprint()
 	own, err := s.footprintOf(ctx, st)
 	if err != nil {
 		return 0, err
@@ -54,7 +54,7 @@ func (s *Service) promotionReserve(ctx context.Context, st standing, offer offsi
 	if err != nil {
 		return 0, err
 	}
-	all, err := s.standings()
+	all, err := s.claims.standings()
 	if err != nil {
 		return 0, err
 	}
@@ -108,12 +108,12 @@ func reserveFor(needs []need, roomWithoutHistory int64) (reserve int64) {
 }
 
 func (s *Service) footprintOf(ctx context.Context, st standing) (*footprint, error) {
-	cache := &s.workerOf(st.id).footprint
-	if known := cache.Load(); known != nil && time.Since(known.measured) < footprintLifetime {
+	intake := s.inboxes.intakeOf(st.id)
+	if known := intake.recentFootprint(); known != nil {
 		return known, nil
 	}
 
-	box, err := s.openInbox(ctx, st.claim.Site, *st.source, false)
+	dir, _, err := s.inboxes.locate(ctx, st.claim.Site, *st.source)
 	if err != nil {
 		return nil, err
 	}
@@ -122,14 +122,14 @@ func (s *Service) footprintOf(ctx context.Context, st standing) (*footprint, err
 		return nil, err
 	}
 
-	measured := &footprint{measured: time.Now(), dir: box.dir}
+	measured := &footprint{measured: time.Now(), dir: dir}
 	for i, point := range points {
 		measured.points = append(measured.points, s.footprintOfPoint(st, point))
 		if i > 0 {
 			measured.history += point.AddedBytes
 		}
 	}
-	cache.Store(measured)
+	intake.rememberFootprint(measured)
 	return measured, nil
 }
 

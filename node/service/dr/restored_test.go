@@ -65,7 +65,7 @@ func TestAddingTheSiteFencesARecalledGuest(t *testing.T) {
 	for _, site := range []string{"hq", "typo"} {
 		s := restoreOnEmptyHost(t, false)
 		claim := offsite.Claim{Tenure: offsite.Tenure{Generation: 1, Holder: "former"}, Site: site, IsOwn: true}
-		s.Must(s.dr.doubts.Set(s.id, nil))
+		s.Must(s.dr.doubts.table.Set(s.id, nil))
 		s.Must(s.dr.adopt(s.id, claimFile{Claim: claim.At(offsite.Held), Enabled: &records.DRGuest{RPO: time.Minute}}))
 		s.Must(s.dr.ConfirmNotPromoted(t.Context(), "till"))
 		s.Must(s.Do("till", api.Start))

@@ -157,7 +157,7 @@ func (w *worker) sendPoint(ctx context.Context, st standing, session *offsite.Se
 	}
 	out.delivered, out.receiver = point.ID, theirs.Site
 	w.removeLocalPoints(ctx, point.ID)
-	return point, w.updateProgress(w.id, func(p *progress) { p.Point, p.Taken, p.SentBytes = point.ID, taken, session.SentBytes()-before })
+	return point, w.claims.updateProgress(w.id, func(p *progress) { p.Point, p.Taken, p.SentBytes = point.ID, taken, session.SentBytes()-before })
 }
 
 // activityInterval is long, because both sites store what they show.
@@ -177,7 +177,7 @@ func (w *worker) showActivity() (show func(offsite.Activity), hide func()) {
 
 // resend gives the point of a handover to a node of the other site that lacks it.
 func (w *worker) resend(ctx context.Context, st standing, session *offsite.Session) error {
-	store, points, err := w.pointsOf(ctx, st)
+	store, points, err := w.service.pointsOf(ctx, st)
 	id := st.claim.Tenure.HandoverPoint
 	if i := slices.IndexFunc(points, func(p offsite.Point) bool { return p.ID == id }); i >= 0 {
 		return session.Send(ctx, offsite.Outgoing{Store: store, Point: points[i].Snapshot})
@@ -198,7 +198,7 @@ func (w *worker) ownPoints(ctx context.Context) (*snapshot.Store, []snapshot.Sna
 // removeLocalPoints removes the guest's points from this node's snapshot store, except those to keep and those in use.
 func (w *worker) removeLocalPoints(ctx context.Context, keep ...string) {
 	store, err := w.Snapshots.Local.Open(ctx)
-	st, failure := w.standingOf(w.id)
+	st, failure := w.claims.standingOf(w.id)
 	if err = cmp.Or(err, failure); err == nil {
 		err = w.keepCopies(ctx, st, w.needsSnapshot(st))
 	}
@@ -209,12 +209,32 @@ func (w *worker) removeLocalPoints(ctx context.Context, keep ...string) {
 	list = slices.DeleteFunc(list, func(p snapshot.Snapshot) bool { return !p.RecoveryPoint })
 	left := len(list)
 	for _, point := range list {
-		if !slices.Contains(keep, point.ID) && !w.isInUse(point) {
+		if !slices.Contains(keep, point.ID) && !w.service.isInUse(point) {
 			left--
 			err = errors.Join(err, w.Snapshots.RemoveRecoveryPoint(ctx, point, left == 0))
 		}
 	}
 	if err != nil && ctx.Err() == nil {
 		w.Log.Warn("cannot remove old recovery points", "guest", w.id, "error", err)
+	}
+}
+
+// removeStalePoints frees this node's store of the points of guests that have left it, or are no longer replicated.
+func (s *Service) removeStalePoints(ctx context.Context) {
+	all, _ := s.claims.standings() // Run reports an error
+	for _, st := range all {
+		if st.enabled != nil && !st.claim.IsOwn && (st.progress == nil || st.progress.Point == "") {
+			continue // the database was lost, and no longer says which point is the last
+		}
+		isSettled := st.claim.Stage == offsite.Released || st.claim.Stage == offsite.Held
+		isHere := s.claims.responsibleNode(st) == s.Node
+		isNeeded := isHere && st.isReplicating() && (st.claim.IsHeld() && st.guest != nil || !st.claim.IsOwn && st.site != nil)
+		if w := s.workerOf(st.id); isSettled && !isNeeded && s.Snapshots.Local.Exists() {
+			var last string // a guest may return before its new owner has sent a point
+			if st.progress != nil && (st.source == nil || st.claim.IsHeld()) && (st.guest != nil || !st.claim.IsHeld()) {
+				last = st.progress.Point
+			}
+			w.removeLocalPoints(ctx, last)
+		}
 	}
 }

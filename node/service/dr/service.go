@@ -19,6 +19,7 @@ import (
 	"vmctl/node/service/storage"
 	"vmctl/node/service/topology"
 	"vmctl/node/task"
+	"vmctl/snapshot"
 	"vmctl/store"
 )
 
@@ -52,39 +53,49 @@ type Deps struct {
 type Service struct {
 	service.Base
 	Deps
-	sites    records.UserSettings[records.DRSite]
-	sources  records.UserSettings[records.DRSource]
-	enabled  records.UserSettings[records.DRGuest]
-	claims   records.Settings[offsite.Claim]
-	progress records.Settings[progress]
-	doubts   records.Settings[doubt]
+	sites   records.UserSettings[records.DRSite]
+	sources records.UserSettings[records.DRSource]
+
+	claims     *claims
+	inboxes    *inboxes
+	doubts     *doubts
+	sidecars   *sidecars
+	clearances *clearances
 
 	fit      *snapshots.FitChecker
 	lifetime context.Context // the agent's
 
-	claimMu    sync.Mutex // held from reading a claim to storing the next
-	progressMu sync.Mutex
-	changed    chan struct{} // wakes Run; capacity 1
-	clearances clearances
-	sidecars   savedSidecars
-	inboxes    inboxes
-	protocols  sync.Map // protocol.Number by the name of a site that has answered
-	workers    sync.Map // *worker by UUID
+	changed   chan struct{} // wakes Run; capacity 1
+	protocols sync.Map      // protocol.Number by the name of a site that has answered
+	workers   sync.Map      // *worker by UUID
 }
 
 // New returns a Service. lifetime ends when the agent stops.
 func New(lifetime context.Context, base service.Base, db *store.DB, deps Deps) *Service {
-	return &Service{
+	s := &Service{
 		Base: base, Deps: deps, lifetime: lifetime, changed: make(chan struct{}, 1),
-		clearances: clearances{boot: base.Boot},
+		clearances: &clearances{boot: base.Boot},
 		fit:        snapshots.NewFitChecker(base, deps.Pools, deps.Hardware, deps.Capacity),
-		sites:      records.NewUserSettings[records.DRSite](db, records.KindDRSite, base.Peers),
-		sources:    records.NewUserSettings[records.DRSource](db, records.KindDRSource, base.Peers),
-		enabled:    records.NewUserSettings[records.DRGuest](db, records.KindDRGuest, base.Peers),
-		claims:     records.NewSharedSettings[offsite.Claim](db, records.KindDRClaim, base.Peers.TriggerSync),
-		doubts:     records.NewSharedSettings[doubt](db, records.KindDRDoubt, base.Peers.TriggerSync),
-		progress:   records.NewSharedSettings[progress](db, records.KindDRProgress, base.Peers.TriggerSync),
+		sites:      siteSettings(base, db),
+		sources:    sourceSettings(base, db),
 	}
+
+	s.inboxes = newInboxes(base, db, deps.Pools, deps.Snapshots)
+	s.sidecars = &sidecars{node: base.Node, lifetime: lifetime, repositoryDir: s.inboxes.repositoryDir}
+	s.claims = newClaims(base, db, s.sidecars, func(id string) {
+		s.workerOf(id).wake()
+		signal(s.changed)
+	})
+	s.doubts = newDoubts(base, db, s.claims)
+	return s
+}
+
+func siteSettings(base service.Base, db *store.DB) records.UserSettings[records.DRSite] {
+	return records.NewUserSettings[records.DRSite](db, records.KindDRSite, base.Peers)
+}
+
+func sourceSettings(base service.Base, db *store.DB) records.UserSettings[records.DRSource] {
+	return records.NewUserSettings[records.DRSource](db, records.KindDRSource, base.Peers)
 }
 
 const tick = time.Second
@@ -92,19 +103,20 @@ const tick = time.Second
 // Run runs the workers of the guests for which this node is responsible, until ctx is done.
 func (s *Service) Run(ctx context.Context) {
 	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, tick, func() { signal(s.changed) }) })()
-	defer task.Start(ctx, s.maintain)()
+	defer task.Start(ctx, s.inboxes.maintain)()
+	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, maintenanceInterval, func() { s.removeStalePoints(ctx) }) })()
 	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, 2*tick, func() { s.takeOverStopped(ctx) }) })()
 	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, 2*tick, s.keepSidecars) })()
 	defer task.Start(ctx, func(ctx context.Context) { task.Every(ctx, askInterval, func() { s.settleDoubts(ctx) }) })()
 	var due []string
 	task.ForEachOn(ctx, func() <-chan struct{} { return s.changed }, func() []string {
-		all, err := s.standings()
+		all, err := s.claims.standings()
 		if err != nil {
 			s.Log.Warn("cannot read the state of disaster recovery", "error", err)
 			return due
 		}
 		s.observeRunning(all)
-		all = slices.DeleteFunc(all, func(st standing) bool { return s.responsibleNode(st) != s.Node })
+		all = slices.DeleteFunc(all, func(st standing) bool { return s.claims.responsibleNode(st) != s.Node })
 		s.updateAlarms(all)
 		due = nil
 		for _, st := range all {
@@ -118,9 +130,9 @@ func (s *Service) Run(ctx context.Context) {
 
 // takeOverStopped replaces a lost owner of a stopped guest that still needs one: to end its move, or to receive its points.
 func (s *Service) takeOverStopped(ctx context.Context) {
-	all, _ := s.standings() // Run reports an error
+	all, _ := s.claims.standings() // Run reports an error
 	for _, st := range all {
-		isNeeded := st.isMoving() || st.hasOwnGuest() && st.claim.IsFenced() && s.responsibleNode(st) == st.guest.OwnerName() && st.isReplicating()
+		isNeeded := st.isMoving() || st.hasOwnGuest() && st.claim.IsFenced() && s.claims.responsibleNode(st) == st.guest.OwnerName() && st.isReplicating()
 		if isNeeded && !s.Self.IsDown() && st.guest.Takeover.TakeoverNode(ctx) == s.Node {
 			if err := st.guest.Takeover.TakeOverIfStopped(ctx, "it is replicated with site "+st.claim.Site); err != nil {
 				st.guest.Log.Debug("cannot take the stopped guest over", "reason", err)
@@ -150,7 +162,7 @@ func (s *Service) find(name, site string) (standing, error) {
 }
 
 func (s *Service) findAll(name, site string) ([]standing, error) {
-	all, err := s.standings()
+	all, err := s.claims.standings()
 	return slices.DeleteFunc(all, func(st standing) bool {
 		return !st.isListed() || st.id != name && st.name() != name || site != "" && st.claim.Site != site
 	}), err
@@ -172,12 +184,20 @@ func onlyOne(name string, all []standing) (standing, error) {
 func (s *Service) NodeFor(guestName, site string, needsPoints bool) string {
 	st, err := s.find(guestName, site)
 	if err != nil {
-		if st, err = s.withSite(standing{}, site); err != nil || st.source == nil {
+		if st, err = s.claims.withSite(standing{}, site); err != nil || st.source == nil {
 			return s.Node
 		}
 	}
 	if needsPoints && st.source != nil {
 		return st.source.Node
 	}
-	return s.responsibleNode(st)
+	return s.claims.responsibleNode(st)
 }
+
+// OpenStore opens the store with a name that storeName has returned. It returns nil for any other name.
+func (s *Service) OpenStore(ctx context.Context, name string) (*snapshot.Store, error) {
+	return s.inboxes.openStore(ctx, name)
+}
+
+// OpenedStores returns the sources' repositories that this agent has opened, by the names that OpenStore takes.
+func (s *Service) OpenedStores() map[string]*snapshot.Store { return s.inboxes.openedStores() }

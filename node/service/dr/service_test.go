@@ -35,6 +35,12 @@ func withShop(t *testing.T, test func(*testing.T, shop)) {
 
 func serviceOf(n *agenttest.Agent) *Service { return n.Guests.StartGate().(*Service) }
 
+func storeClaim(s *Service, id string, claim offsite.Claim) error {
+	lock := s.claims.lock(id)
+	defer lock.unlock()
+	return lock.store(claim)
+}
+
 func newShop(n *agenttest.Agent) shop {
 	spec := agenttest.Spec("till", specs.ProtectNone)
 	spec.Autostart = true
@@ -46,7 +52,7 @@ func newShop(n *agenttest.Agent) shop {
 
 func (s shop) claim(generation uint64, stage offsite.Stage, wasHeld bool) {
 	tenure := offsite.Tenure{Generation: generation, Holder: [2]string{offsite.Acceptor, "shop"}[generation%2]}
-	s.Must(s.dr.storeClaim(s.id, offsite.Claim{Tenure: tenure, Stage: stage, Site: "hq", IsOwn: generation%2 == 1, WasHeld: wasHeld}))
+	s.Must(storeClaim(s.dr, s.id, offsite.Claim{Tenure: tenure, Stage: stage, Site: "hq", IsOwn: generation%2 == 1, WasHeld: wasHeld}))
 }
 
 // hear lets the shop hear a status, on a new session.
@@ -124,7 +130,7 @@ func TestStartWaitsForTheOtherSite(t *testing.T) {
 func TestStatusNamesWhatAJoinHasDropped(t *testing.T) {
 	withShop(t, func(t *testing.T, s shop) {
 		s.claim(1, offsite.Held, true)
-		s.Must(s.dr.progress.Set(s.id, nil))
+		s.Must(s.dr.claims.progress.Set(s.id, nil))
 		for command, site := range map[string]*records.DRSite{"dr site add hq": nil, "dr enable till": {ID: "another"}} {
 			s.Must(s.dr.sites.Set("hq", site))
 			if copies := s.dr.Copies(); len(copies) != 1 || copies[0].State != api.DRLate || !strings.Contains(copies[0].Problem, command) {
@@ -139,7 +145,7 @@ func TestClaimsDoNotMultiply(t *testing.T) {
 		for generation := range uint64(20) {
 			s.hear(offsite.Status{Tenure: offsite.Tenure{Generation: 2*generation + 2, Holder: offsite.Acceptor}})
 		}
-		claims, err := s.dr.claims.All()
+		claims, err := s.dr.claims.table.All()
 		if s.Must(err); len(claims) != 1 || s.dr.Copies()[0].Generation != 40 {
 			t.Errorf("the claims are %v", claims)
 		}
@@ -187,7 +193,7 @@ func TestDisksAreKeptOnlyUnderALease(t *testing.T) {
 		s := newShop(n)
 		s.id = n.AddPeerGuest(agenttest.Spec("db", specs.ProtectRestart))
 		s.claim(2, offsite.Known, true)
-		st, err := s.dr.standingOf(s.id)
+		st, err := s.dr.claims.standingOf(s.id)
 		s.Must(err)
 		if err := s.dr.workerOf(s.id).release(t.Context(), st); !errors.Is(err, errLeaseAwaited) {
 			t.Errorf("a node without the lease releases the guest: %v", err)
@@ -227,7 +233,9 @@ func TestDamagedRecordDoesNotStopPrunes(t *testing.T) {
 		dir := filepath.Join(s.StateDir, "points")
 		store, err := snapshot.NewLocalStore(dir).Open(t.Context())
 		s.Must(errors.Join(err, os.WriteFile(filepath.Join(dir, "snapshots", strings.Repeat("a", 32)), []byte("rot"), 0o600)))
-		prune := func() error { return s.dr.pruneIfDue(t.Context(), "leeds", &inbox{store: store, hasGarbage: true}) }
+		prune := func() error {
+			return s.dr.inboxes.pruneIfDue(t.Context(), "leeds", &inbox{store: store, hasGarbage: true})
+		}
 		if first, second := prune(), prune(); first == nil || second != nil || len(s.Logged("dr-damaged")) != 1 {
 			t.Errorf("the prunes end with %v and %v, and report %q", first, second, s.Logged("dr-damaged"))
 		}
@@ -239,7 +247,7 @@ func (s shop) confirmAfter(running, waiting []string) error {
 	info := s.PeerInfo()
 	info.RunningReplicated, info.WaitingReplicated = running, waiting
 	s.SetPeerInfo(info)
-	all, err := s.dr.standings()
+	all, err := s.dr.claims.standings()
 	s.Must(err)
 	s.dr.observeRunning(all)
 	return s.dr.Confirm(s.T.Context(), s.id)
@@ -260,7 +268,7 @@ func TestFailoverDoesNotEndTheWaiting(t *testing.T) {
 func TestOwedNoticeRefusesAnotherSite(t *testing.T) {
 	withShop(t, func(t *testing.T, s shop) {
 		s.claim(2, offsite.Released, true)
-		s.Must(errors.Join(s.dr.workerOf(s.id).setOwesNotice(true), s.dr.enabled.Set(s.id, nil), s.dr.progress.Set(s.id, nil)))
+		s.Must(errors.Join(s.dr.claims.setOwesNotice(s.id, true), s.dr.claims.setEnabled(s.id, nil), s.dr.claims.progress.Set(s.id, nil)))
 		s.Must(s.dr.sites.Set("other", &records.DRSite{ID: "shop"}))
 		_, err := s.dr.Enable(t.Context(), "till", api.DREnableOptions{Site: "other"})
 		s.WantRefusal(err, api.Unsafe, "site hq has not yet confirmed")
@@ -271,7 +279,7 @@ func TestFormerDisksRefuseTheDeletionOfPoints(t *testing.T) {
 	withShop(t, func(t *testing.T, s shop) {
 		s.Must(s.dr.sources.Set("leeds", &records.DRSource{}))
 		tenure := offsite.Tenure{Generation: 3, Holder: "shop", HandoverPoint: "LAST"}
-		s.Must(s.dr.storeClaim(s.id, offsite.Claim{Tenure: tenure, Stage: offsite.Released, Site: "leeds", WasHeld: true}))
+		s.Must(storeClaim(s.dr, s.id, offsite.Claim{Tenure: tenure, Stage: offsite.Released, Site: "leeds", WasHeld: true}))
 		s.WantRefusal(s.dr.Disable(t.Context(), "till", "", api.DRDisableOptions{DeletePoints: true}), api.Conflict, "vm rm till")
 	})
 }
@@ -279,8 +287,8 @@ func TestFormerDisksRefuseTheDeletionOfPoints(t *testing.T) {
 func TestEndedReplicationRefusesAPromotion(t *testing.T) {
 	withShop(t, func(t *testing.T, s shop) {
 		s.claim(2, offsite.Released, true)
-		s.Must(s.dr.enabled.Set(s.id, nil))
-		st, err := s.dr.standingOf(s.id)
+		s.Must(s.dr.claims.setEnabled(s.id, nil))
+		st, err := s.dr.claims.standingOf(s.id)
 		s.Must(err)
 		s.WantRefusal(s.dr.checkPromotable(candidate{standing: st}, api.DRPromoteOptions{}), api.Unsafe, "never hear")
 	})
@@ -289,7 +297,7 @@ func TestEndedReplicationRefusesAPromotion(t *testing.T) {
 // holdForLeeds makes this node the accepting site, to which the guest has moved.
 func (s shop) holdForLeeds(rpo time.Duration) {
 	moved := offsite.Claim{Tenure: offsite.Tenure{Generation: 2, Holder: offsite.Acceptor, HandoverPoint: "LAST"}, Site: "leeds", IsOwn: true}
-	s.Must(errors.Join(s.dr.sources.Set("leeds", &records.DRSource{}), s.dr.progress.Set(s.id, &progress{RPO: rpo}), s.dr.storeClaim(s.id, moved.At(offsite.Held))))
+	s.Must(errors.Join(s.dr.sources.Set("leeds", &records.DRSource{}), s.dr.claims.progress.Set(s.id, &progress{RPO: rpo}), storeClaim(s.dr, s.id, moved.At(offsite.Held))))
 }
 
 // TestPartnerMissesTheOtherSitesEnabling has a partner that sends heartbeats, but takes no records.
@@ -330,7 +338,7 @@ func TestDamageBringsTheScrubForward(t *testing.T) {
 		box, stamp, last := &inbox{dir: dir, store: store, hasGarbage: true}, filepath.Join(dir, scrubStamp), time.Now().Add(-2*urgentScrubInterval)
 		s.Must(errors.Join(err, os.WriteFile(stamp, nil, 0o600), os.Chtimes(stamp, last, last)))
 		scrubs := func() bool {
-			s.Must(s.dr.scrubIfDue(t.Context(), "leeds", box))
+			s.Must(s.dr.inboxes.scrubIfDue(t.Context(), "leeds", box))
 			info, err := os.Stat(stamp)
 			s.Must(err)
 			return info.ModTime().After(last)
@@ -339,7 +347,7 @@ func TestDamageBringsTheScrubForward(t *testing.T) {
 			t.Error("an intact repository is read twice in a week")
 		}
 		s.Must(os.WriteFile(filepath.Join(dir, "snapshots", strings.Repeat("a", 32)), []byte("rot"), 0o600))
-		if err := s.dr.pruneIfDue(t.Context(), "leeds", box); !scrubs() {
+		if err := s.dr.inboxes.pruneIfDue(t.Context(), "leeds", box); !scrubs() {
 			t.Errorf("no scrub follows a prune that ends with %v", err)
 		}
 	})

@@ -61,7 +61,7 @@ func (s *Service) lookUpName(attempt, name string, isSource bool) (standing, err
 	if !siteName.MatchString(name) {
 		return standing{}, api.Errorf(api.Usage, "site name %.70q: use 1 to 40 of a-z, 0-9 and '-'", name)
 	}
-	st, err := s.withSite(standing{}, name)
+	st, err := s.claims.withSite(standing{}, name)
 	sites, _ := s.sites.All() // withSite has read the same table
 	sources, _ := s.sources.All()
 	switch {
@@ -137,7 +137,7 @@ func (s *Service) Accept(ctx context.Context, name string, o api.DRAcceptOptions
 		err = cmp.Or(s.checkMapping(offsite.Mapping{Networks: next.Networks, Pools: next.Pools}), s.Peers.CheckSettingsWritable(ctx))
 	}
 	if err == nil {
-		_, err = s.openInbox(ctx, name, next, true)
+		err = s.inboxes.create(ctx, name, next)
 	}
 	if err == nil && before.Node != next.Node {
 		err = s.recallGuests(ctx, name, next)
@@ -154,7 +154,7 @@ func (s *Service) Accept(ctx context.Context, name string, o api.DRAcceptOptions
 		return api.DRSource{}, service.Prefixed(attempt, err)
 	}
 	s.Journal.Record(events.Info, "dr-site-changed", "", fmt.Sprintf("site %s may replicate to pool %s of node %s", name, next.Pool, next.Node))
-	_ = s.saveSource(name, next) // keepSidecars tries again
+	_ = s.sidecars.saveSource(name, next) // keepSidecars tries again
 	view := s.viewSource(ctx, name, next)
 	view.Token = token
 	view.Warnings = append(view.Warnings, s.warnOfMissingNetworks(next.Networks)...)
@@ -163,7 +163,7 @@ func (s *Service) Accept(ctx context.Context, name string, o api.DRAcceptOptions
 
 // Seed implements api.DisasterRecovery.
 func (s *Service) Seed(ctx context.Context, name string, o api.DRSeedOptions, onProgress func(api.DRProgress)) (work api.DRProgress, _ error) {
-	st, err := s.withSite(standing{}, name)
+	st, err := s.claims.withSite(standing{}, name)
 	if err != nil || st.source == nil {
 		return work, cmp.Or(err, errNoSite(name))
 	}
@@ -176,12 +176,12 @@ func (s *Service) Seed(ctx context.Context, name string, o api.DRSeedOptions, on
 			continue
 		}
 		st.id, work.VM, work.Phase = backup.VM, backup.Spec.Name, api.DRSeeding
-		inbox, err := s.inboxOf(ctx, st)
+		inbox, err := s.inboxes.of(ctx, st)
 		if err == nil {
-			w := s.workerOf(st.id)
-			w.receiving.Lock()
+			intake := s.inboxes.intakeOf(st.id)
+			intake.lock()
 			err = inbox.Import(ctx, backup.Store, backup.Snapshot, func(read int64) { update := work; update.SentBytes = read; onProgress(update) })
-			w.receiving.Unlock()
+			intake.unlock()
 		}
 		if err != nil {
 			return work, service.Prefixed("seed "+backup.Spec.Name, err)
@@ -223,7 +223,7 @@ func (s *Service) AddSite(ctx context.Context, name string, o api.DRSiteOptions)
 	st.site = &next
 	listing, err := s.listWherever(ctx, st)
 	if err == nil {
-		err = s.doubtListed(name, listing)
+		err = s.doubts.markListed(name, listing)
 	}
 	if err == nil {
 		err = s.sites.Replace(name, before, &next)
@@ -256,8 +256,8 @@ func (s *Service) pinnedHost(ctx context.Context, url, fingerprint string, trust
 
 // RemoveSite implements api.DisasterRecovery.
 func (s *Service) RemoveSite(_ context.Context, name string) error {
-	st, err := s.withSite(standing{}, name)
-	all, failure := s.standings()
+	st, err := s.claims.withSite(standing{}, name)
+	all, failure := s.claims.standings()
 	if err = cmp.Or(err, failure); err != nil || st.site == nil && st.source == nil {
 		return cmp.Or(err, errNoSite(name))
 	}
@@ -271,7 +271,7 @@ func (s *Service) RemoveSite(_ context.Context, name string) error {
 			return api.Errorf(api.Conflict, "remove site %s: %s is still streaming its disks from a recovery point", name, g.Name())
 		}
 	}
-	if err := s.forgetDoubts(name); err != nil {
+	if err := s.doubts.forgetSite(name); err != nil {
 		return err
 	}
 	text := "site " + name + " was removed"

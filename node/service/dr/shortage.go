@@ -1,16 +1,11 @@
 package dr
 
 import (
-	"cmp"
-	"context"
 	"errors"
-	"math"
 	"time"
 
 	"vmctl/node/offsite"
-	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
-	"vmctl/vm/disk"
 )
 
 const (
@@ -42,19 +37,4 @@ func (s *shortage) note(result error, room func() int64) {
 	} else {
 		s.err = nil // the attempt continues
 	}
-}
-
-// roomFor returns how many bytes the store of a guest's points can still take, or 0 if that is unknown.
-func (s *Service) roomFor(ctx context.Context, st standing, reserve int64) int64 {
-	dir, belowLimit := s.StateDir, int64(math.MaxInt64)
-	if st.source != nil {
-		box, err := s.openInbox(ctx, st.claim.Site, *st.source, false)
-		if err != nil {
-			return 0
-		}
-		used, _ := box.quota.UsedBytes(ctx) // the last count is good enough
-		dir, belowLimit = box.dir, cmp.Or(box.limit, belowLimit)-used
-	}
-	free, total, _ := disk.FileSystemSpace(dir)
-	return max(0, min(belowLimit, free-snapshot.ReservedFreeBytes(total)-reserve))
 }

@@ -50,7 +50,7 @@ func (st standing) claimFile() claimFile {
 	return file
 }
 
-func (s *Service) guestDir(id string) string { return vm.NewLayout(s.StateDir, "", "", id).State }
+func guestDir(stateDir, id string) string { return vm.NewLayout(stateDir, "", "", id).State }
 
 // encodeSidecar returns the SHA-256 of a value's encoding, followed by that encoding.
 func encodeSidecar(value any) []byte {
@@ -82,15 +82,7 @@ func writeSidecar(path string, data []byte) error {
 		return nil
 	}
 
-	files := durable.FileSystem{}
-	file, err := files.WriteAtomic(path, func(f *durable.File) error {
-		_, err := f.Write(data)
-		return errors.Join(err, f.Sync())
-	})
-	if err != nil {
-		return err
-	}
-	return errors.Join(file.Close(), files.SyncDir(filepath.Dir(path)))
+	return durable.FileSystem{}.WriteFile(path, data)
 }
 
 // errDatabaseIsBehind means that a file has a later claim than the database, as after that was restored from a backup.
@@ -104,15 +96,21 @@ func writeClaimFile(path string, file claimFile) error {
 	return writeSidecar(path, encodeSidecar(file))
 }
 
-// savedSidecars spares the drives of the repositories a read of each file on every tick.
-type savedSidecars struct{ byPath sync.Map }
+// sidecars writes the sidecar files of this node.
+type sidecars struct {
+	node          string
+	lifetime      context.Context            // the agent's
+	repositoryDir func(source string) string // "" if this node has not opened one
+
+	byPath sync.Map // savedSidecar, which spares the drives of the repositories a read of each file on every tick
+}
 
 type savedSidecar struct {
 	sum [sha256.Size]byte
 	at  time.Time
 }
 
-func (c *savedSidecars) writeIfChanged(path string, value any, write func() error) error {
+func (c *sidecars) writeIfChanged(path string, value any, write func() error) error {
 	sum := [sha256.Size]byte(encodeSidecar(value))
 	entry, _ := c.byPath.Load(path)
 	last, _ := entry.(savedSidecar)
@@ -127,30 +125,20 @@ func (c *savedSidecars) writeIfChanged(path string, value any, write func() erro
 	return err
 }
 
-// repositoryDir returns the directory of a source's repository, or "" if this node has not opened one.
-func (s *Service) repositoryDir(source string) string {
-	s.inboxes.mu.Lock()
-	defer s.inboxes.mu.Unlock()
-	if box := s.inboxes.open[source]; box != nil {
-		return box.dir
-	}
-	return ""
-}
-
-// withinSidecarTimeout runs the calls for one directory in turn, and does not wait for a drive that hangs.
-func (s *Service) withinSidecarTimeout(dir string, do func() error) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.lifetime), sidecarTimeout)
+// withinTimeout runs the calls for one directory in turn, and does not wait for a drive that hangs.
+func (c *sidecars) withinTimeout(dir string, do func() error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(c.lifetime), sidecarTimeout)
 	defer cancel()
 	_, err := disk.WithinDeadline(ctx, "the claims in "+dir, func() (struct{}, error) { return struct{}{}, do() })
 	return err
 }
 
 // saveClaim brings a guest's claim files on this node up to date.
-func (s *Service) saveClaim(st standing) error {
+func (c *sidecars) saveClaim(st standing) error {
 	var withDisks, withPoints error
 	file := st.claimFile()
 	if st.hasOwnGuest() && !disk.IsMissing(st.dir) {
-		withDisks = s.withinSidecarTimeout(st.dir, func() error {
+		withDisks = c.withinTimeout(st.dir, func() error {
 			return st.guest.WithRecordWritesBlocked(func(now state.State) error {
 				if now.Removed() {
 					return nil
@@ -160,43 +148,35 @@ func (s *Service) saveClaim(st standing) error {
 		})
 	}
 
-	dir := s.repositoryDir(st.claim.Site)
+	dir := c.repositoryDir(st.claim.Site)
 	if dir != "" && st.source != nil {
 		path := filepath.Join(dir, claimFilePrefix+st.id)
-		withPoints = s.sidecars.writeIfChanged(path, file, func() error {
-			return s.withinSidecarTimeout(dir, func() error { return writeClaimFile(path, file) })
+		withPoints = c.writeIfChanged(path, file, func() error {
+			return c.withinTimeout(dir, func() error { return writeClaimFile(path, file) })
 		})
 	}
 	return errors.Join(withDisks, withPoints)
 }
 
-// saveClaimOf follows a write to the database. A full drive must not prevent a promotion, so keepSidecars repeats what fails.
-func (s *Service) saveClaimOf(id string) {
-	st, err := s.standingOf(id)
-	if err == nil {
-		_ = s.saveClaim(st)
-	}
-}
-
-func (s *Service) saveSource(name string, source records.DRSource) error {
-	dir := s.repositoryDir(name)
-	if dir == "" || source.Node != s.Node {
+func (c *sidecars) saveSource(name string, source records.DRSource) error {
+	dir := c.repositoryDir(name)
+	if dir == "" || source.Node != c.node {
 		return nil
 	}
 
 	source.TokenHash = ""
 	path := filepath.Join(dir, sourceFileName)
-	return s.sidecars.writeIfChanged(path, source, func() error {
-		return s.withinSidecarTimeout(dir, func() error { return writeSidecar(path, encodeSidecar(source)) })
+	return c.writeIfChanged(path, source, func() error {
+		return c.withinTimeout(dir, func() error { return writeSidecar(path, encodeSidecar(source)) })
 	})
 }
 
 // keepSidecars writes what other nodes and earlier releases have stored, and replaces damaged files.
 func (s *Service) keepSidecars() {
 	var failure error
-	all, _ := s.standings() // Run reports an error
+	all, _ := s.claims.standings() // Run reports an error
 	for _, st := range all {
-		err := s.saveClaim(st)
+		err := s.sidecars.saveClaim(st)
 		if errors.Is(err, errDatabaseIsBehind) {
 			err = s.recallClaim(st.id, st.claim.Site)
 		}
@@ -205,7 +185,7 @@ func (s *Service) keepSidecars() {
 
 	sources, _ := s.sources.All()
 	for name, source := range sources {
-		failure = cmp.Or(failure, s.saveSource(name, source))
+		failure = cmp.Or(failure, s.sidecars.saveSource(name, source))
 	}
 	if failure != nil {
 		s.Journal.RecordThrottled(events.Warning, "dr-damaged", "", "cannot store beside the disks and points which site holds a guest: "+describe(failure))

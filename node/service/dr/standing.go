@@ -1,11 +1,6 @@
 package dr
 
 import (
-	"cmp"
-	"fmt"
-	"maps"
-	"slices"
-	"strings"
 	"time"
 
 	"vmctl/node/guest"
@@ -49,86 +44,6 @@ type standing struct {
 	site     *records.DRSite   // set if this site dials
 	source   *records.DRSource // set if it answers
 	unstored *claimFile        // set if only the points tell of the guest
-}
-
-func (s *Service) standingOf(id string) (st standing, err error) {
-	claims, err := s.claims.Under(id + "/")
-	st.id = id
-	st.dir = s.guestDir(id)
-	for _, claim := range claims {
-		wasHeld := st.claim.WasHeld || claim.WasHeld
-		if cmp.Or(claim.Compare(st.claim), cmp.Compare(claim.Revision, st.claim.Revision), cmp.Compare(claim.Node, st.claim.Node)) > 0 {
-			st.claim = claim
-		}
-		st.claim.WasHeld = wasHeld
-	}
-	if g := s.Guests.Get(id); g != nil && !g.IsRemoved() {
-		st.guest = g
-	}
-	if err != nil || len(claims) == 0 {
-		return st, err
-	}
-	if st.progress, err = s.progress.Get(id); err == nil {
-		st.enabled, err = s.enabled.Get(id)
-	}
-	if err != nil {
-		return st, err
-	}
-	return s.withSite(st, st.claim.Site)
-}
-
-func (s *Service) withSite(st standing, name string) (_ standing, err error) {
-	st.claim.Site = name
-	if st.site, err = s.sites.Get(name); err == nil {
-		st.source, err = s.sources.Get(name)
-	}
-	return st, err
-}
-
-// standings returns those of all guests that have a claim, sorted by UUID.
-func (s *Service) standings() (list []standing, _ error) {
-	claims, err := s.claims.All()
-	ids := map[string]bool{}
-	for key := range claims {
-		id, _, _ := strings.Cut(key, "/")
-		ids[id] = true
-	}
-	for _, id := range slices.Sorted(maps.Keys(ids)) {
-		st, err := s.standingOf(id)
-		if err != nil {
-			return nil, err
-		}
-		list = append(list, st)
-	}
-	return list, err
-}
-
-// storeClaim has a key for each node and stage. A node that knows less thus cannot overwrite what another one knows, and the other site
-// cannot make the keys multiply.
-func (s *Service) storeClaim(id string, claim offsite.Claim) error {
-	claim.Node, claim.Revision = s.Node, claim.Revision+1
-	defer signal(s.changed)
-	defer s.workerOf(id).wake()
-	defer s.saveClaimOf(id)
-	return s.claims.Set(fmt.Sprintf("%s/%s/%d", id, s.Node, claim.Stage), &claim)
-}
-
-func (s *Service) updateProgress(id string, change func(*progress)) error {
-	return s.changeProgress(id, true, change)
-}
-
-func (s *Service) changeProgress(id string, mayCreate bool, change func(*progress)) error {
-	s.progressMu.Lock()
-	defer s.progressMu.Unlock()
-	before, err := s.progress.Get(id)
-	var next progress
-	if before != nil {
-		next = *before
-	}
-	if change(&next); err != nil || before == nil && !mayCreate || before != nil && next == *before {
-		return err
-	}
-	return s.progress.Set(id, &next)
 }
 
 // self returns this site's ID towards the other.
@@ -233,16 +148,11 @@ func (st standing) startsIfUnreachable() bool {
 	return st.progress != nil && st.progress.StartsIfUnreachable
 }
 
-// responsibleNode returns the guest's owner while there is something to do with the guest, and otherwise the node with the points.
-func (s *Service) responsibleNode(st standing) string {
-	mustKeepDisks := !st.claim.IsOwn && st.claim.Stage == offsite.Known && st.claim.Tenure.HandoverPoint == ""
-	switch {
-	case st.hasOwnGuest() && (st.source == nil || st.claim.IsHeld() || mustKeepDisks || st.claim.IsFenced() && st.guest.ShouldRun()):
-		return string(st.guest.State().Owner())
-	case st.source != nil:
-		return st.source.Node
-	case st.claim.Node == s.Node || s.Peers.IsMember(st.claim.Node):
-		return st.claim.Node
-	}
-	return slices.Min(append(s.Peers.Names(), s.Node))
+// isOnlyReceived reports whether this site gets points of a guest that it has never held. Such a claim fences nothing.
+func (st standing) isOnlyReceived() bool {
+	return st.source != nil && st.rpo() > 0 && !st.claim.WasHeld
+}
+
+func (st standing) isDecidedByClaim() bool {
+	return st.isGated() || st.claim.IsFenced() || st.claim.IsUntold()
 }

@@ -45,17 +45,15 @@ func (s *Service) viewSource(ctx context.Context, name string, source records.DR
 	view := api.DRSource{
 		Name: name, Node: source.Node, Pool: source.Pool, LimitBytes: source.Limit, KeepDays: source.KeepDays, Networks: source.Networks, Pools: source.Pools,
 	}
-	if box, err := s.openInbox(ctx, name, source, false); err == nil {
-		if used, err := box.quota.UsedBytes(ctx); err == nil {
-			view.UsedBytes = &used
-		}
+	if used, err := s.inboxes.usedBytes(ctx, name, source); err == nil {
+		view.UsedBytes = &used
 	}
 	return view
 }
 
 // Copies describes the guests that this site sends or receives.
 func (s *Service) Copies() []api.DRGuest {
-	all, _ := s.standings() // Run reports an error
+	all, _ := s.claims.standings() // Run reports an error
 	views := []api.DRGuest{}
 	for _, st := range slices.DeleteFunc(all, func(st standing) bool { return !st.isListed() }) {
 		views = append(views, s.viewGuest(st))
@@ -66,7 +64,7 @@ func (s *Service) Copies() []api.DRGuest {
 
 // CopyOf describes the copy of one of this site's guests, or returns nil.
 func (s *Service) CopyOf(id string) *api.DRGuest {
-	if st, err := s.standingOf(id); err == nil && st.isListed() && st.claim.WasHeld {
+	if st, err := s.claims.standingOf(id); err == nil && st.isListed() && st.claim.WasHeld {
 		return new(s.viewGuest(st))
 	}
 	return nil
@@ -74,7 +72,7 @@ func (s *Service) CopyOf(id string) *api.DRGuest {
 
 func (s *Service) viewGuest(st standing) api.DRGuest {
 	view := api.DRGuest{
-		VM: st.name(), UUID: st.id, Site: st.claim.Site, Node: s.responsibleNode(st), Here: st.claim.IsOwn, Generation: st.claim.Tenure.Generation,
+		VM: st.name(), UUID: st.id, Site: st.claim.Site, Node: s.claims.responsibleNode(st), Here: st.claim.IsOwn, Generation: st.claim.Tenure.Generation,
 		RPOSeconds: st.rpo().Seconds(), State: api.DRReplicating,
 	}
 	if st.enabled != nil {
@@ -117,7 +115,7 @@ func (s *Service) viewGuest(st standing) api.DRGuest {
 // updateAlarms raises the alarms of the guests for which this node is responsible, and clears all others.
 func (s *Service) updateAlarms(responsible []standing) {
 	raised := map[[2]string]string{}
-	for name, text := range s.waitingInDoubt() {
+	for name, text := range s.doubts.waiting() {
 		raised[[2]string{alarmUnconfirmed, name}] = text
 	}
 	for _, st := range responsible {

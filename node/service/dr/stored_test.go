@@ -21,10 +21,10 @@ func openRelease(t *testing.T, release releasetest.Release, host, held string) (
 	t.Helper()
 	db := release.Open(t, host+"/vmctl.db", store.Options{Schema: records.Schema, Features: records.Features})
 	s := New(t.Context(), service.Base{Node: host, Guests: guest.NewManager(guest.NodeDeps{})}, db, Deps{})
-	releasetest.WholeSettings(t, db, "dr-claim", s.claims.All)
-	releasetest.WholeSettings(t, db, "dr-progress", s.progress.All)
+	releasetest.WholeSettings(t, db, "dr-claim", s.claims.table.All)
+	releasetest.WholeSettings(t, db, "dr-progress", s.claims.progress.All)
 
-	all, err := s.standings()
+	all, err := s.claims.standings()
 	if err != nil || len(all) != 2 {
 		t.Fatalf("node %s knows the guests %+v: %v", host, all, err)
 	}
@@ -44,7 +44,7 @@ func TestStoredDialingSiteOfTheRelease(t *testing.T) {
 func checkStoredDialingSite(t *testing.T, release releasetest.Release) {
 	for _, host := range []string{"a", "b"} {
 		s, db := openRelease(t, release, host, "till")
-		releasetest.WholeSettings(t, db, "dr-guest", s.enabled.All)
+		releasetest.WholeSettings(t, db, "dr-guest", s.claims.enabled.All)
 		hq := releasetest.WholeSettings(t, db, "dr-site", s.sites.All)["hq"]
 		if hq.Token != release.Shown(t, "dr-token") || len(hq.Hosts) != 1 || hq.Hosts[0].Pin == "" {
 			t.Errorf("node %s has the site %+v", host, hq)
@@ -69,7 +69,7 @@ func checkStoredAcceptingSite(t *testing.T, release releasetest.Release) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all, err := s.standings()
+	all, err := s.claims.standings()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,7 +86,7 @@ func TestStoredSidecarsOfTheRelease(t *testing.T) {
 		t.Errorf("the source is %+v: %v", source, err)
 	}
 
-	all, err := s.standings()
+	all, err := s.claims.standings()
 	if err != nil {
 		t.Fatal(err)
 	}

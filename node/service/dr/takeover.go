@@ -37,7 +37,7 @@ func (w *worker) followClaim(ctx context.Context) {
 		if st.progress != nil {
 			w.shareState(st, now)
 		}
-		if time.Now().Before(retryAt) && st.claim.Compare(failed) == 0 || w.responsibleNode(st) != w.Node || !w.Peers.IsTrusted() {
+		if time.Now().Before(retryAt) && st.claim.Compare(failed) == 0 || w.claims.responsibleNode(st) != w.Node || !w.Peers.IsTrusted() {
 			return false, nil
 		}
 		var err error
@@ -77,7 +77,7 @@ func (w *worker) shareState(st standing, now workerState) {
 		}
 	}
 	if text != st.progress.Problem || activity != st.progress.Activity {
-		_ = w.changeProgress(w.id, false, func(p *progress) { p.Problem, p.Activity = text, activity }) // the next tick tries again
+		_ = w.claims.changeProgress(w.id, false, func(p *progress) { p.Problem, p.Activity = text, activity }) // the next tick tries again
 	}
 }
 
@@ -94,29 +94,6 @@ func withRetryHint(err error) error {
 	return api.Errorf(failure.Code, "%s", failure.Message).WithHint("%s", hint)
 }
 
-// amend stores a change of a tenure's claim, unless another generation has begun meanwhile.
-func (w *worker) amend(tenure offsite.Tenure, change func(*offsite.Claim)) error {
-	w.claimMu.Lock()
-	defer w.claimMu.Unlock()
-	st, err := w.standingOf(w.id)
-	if err == nil && !st.claim.Tenure.Is(tenure) {
-		err = fmt.Errorf("generation %d has begun meanwhile", st.claim.Tenure.Generation)
-	}
-	if err != nil {
-		return err
-	}
-	change(&st.claim)
-	return w.storeClaim(w.id, st.claim)
-}
-
-// advance stores a later stage of a claim, and its former spec.
-func (w *worker) advance(claim offsite.Claim, stage offsite.Stage) error {
-	return w.amend(claim.Tenure, func(c *offsite.Claim) {
-		*c = c.At(stage)
-		c.Former = claim.Former
-	})
-}
-
 var errPointAwaited = errors.New("the point of the handover has not arrived")
 
 // takeOver replaces the former guest, if there is one, with an instant restore of the claim's point. Each step can be repeated.
@@ -124,12 +101,12 @@ func (w *worker) takeOver(ctx context.Context, st standing) error {
 	claim := st.claim
 	if claim.Stage == offsite.Cleared && st.guest != nil { // its creation is a stored operation, which starts it
 		w.reportInterrupted(ctx, st)
-		return w.advance(claim, offsite.Held)
+		return w.claims.advance(w.id, claim, offsite.Held)
 	}
 	if err := st.checkNoUnregisteredFiles(); err != nil {
 		return err
 	}
-	store, points, err := w.pointsOf(ctx, st)
+	store, points, err := w.service.pointsOf(ctx, st)
 	i := slices.IndexFunc(points, func(p offsite.Point) bool { return p.ID == claim.Point })
 	switch {
 	case err != nil:
@@ -141,27 +118,27 @@ func (w *worker) takeOver(ctx context.Context, st standing) error {
 	}
 	var left []string
 	if former := st.guest; claim.Stage < offsite.Cleared {
-		claim.Former = w.placedFormerSpec(st)
+		claim.Former = w.service.placedFormerSpec(st)
 		if err := cmp.Or(w.clear(ctx, st, claim), ctx.Err()); err != nil {
 			return err
 		}
 		st.claim, st.guest, left = claim, nil, describeLeft(former)
-		if err := w.advance(claim, offsite.Cleared); err != nil {
+		if err := w.claims.advance(w.id, claim, offsite.Cleared); err != nil {
 			return err
 		}
 	}
-	snap, warnings, _ := w.localize(st, points[i], claim.Tenure.Name, claim.Mapping)
+	snap, warnings, _ := w.service.localize(st, points[i], claim.Tenure.Name, claim.Mapping)
 	snap = snapshots.Resized(snap, api.GuestSize(claim.Size))
 	snap.Spec.Template = snap.Spec.Template && !claim.Tenure.Starts
-	if claim.Tenure.Starts && w.isFresh(claim.Tenure) {
+	if claim.Tenure.Starts && w.claims.isFresh(w.id, claim.Tenure) {
 		w.clearances.permit(w.id)
 	}
-	more, err := w.restoreInstantly(ctx, store, snap, claim.Site, claim.Tenure.Starts)
+	more, err := w.service.restoreInstantly(ctx, store, snap, claim.Site, claim.Tenure.Starts)
 	if g := w.Guests.Get(w.id); g == nil || g.IsRemoved() || ctx.Err() != nil {
 		return cmp.Or(err, ctx.Err())
 	}
 	more = append(more, w.reportLeftOut(st, points[i])...)
-	_ = w.changeProgress(w.id, false, func(p *progress) { p.Obstacle = "" }) // it is only shown
+	_ = w.claims.changeProgress(w.id, false, func(p *progress) { p.Obstacle = "" }) // it is only shown
 	w.update(func(now *workerState) {
 		now.warnings, now.newest, now.incomplete, now.isPointWanted = slices.Concat(warnings, left, more), "", "", true
 	})
@@ -172,14 +149,7 @@ func (w *worker) takeOver(ctx context.Context, st standing) error {
 	}
 	text := fmt.Sprintf("%s was taken over from site %s, with its state as of %s", snap.Spec.Name, claim.Site, points[i].Taken.Local().Format(time.DateTime))
 	w.Journal.Record(events.Warning, "dr-promoted", snap.Spec.Name, text)
-	return w.advance(claim, offsite.Held)
-}
-
-// isFresh reports whether a tenure's first start need not ask. While a takeover was interrupted, the other site may have promoted the guest.
-func (w *worker) isFresh(tenure offsite.Tenure) bool {
-	w.claimMu.Lock()
-	defer w.claimMu.Unlock()
-	return w.promoted == tenure.Generation || time.Since(w.heard) < promotionSilence
+	return w.claims.advance(w.id, claim, offsite.Held)
 }
 
 // clear removes the guest of an earlier tenure, and waits until it cannot return. It would then pass for the new one.
@@ -189,7 +159,7 @@ func (w *worker) clear(ctx context.Context, st standing, claim offsite.Claim) er
 	}
 	if st.guest != nil {
 		// The claim names the node that continues once the guest has no owner.
-		if err := w.advance(claim, offsite.Known); err != nil {
+		if err := w.claims.advance(w.id, claim, offsite.Known); err != nil {
 			return err
 		}
 		if err := w.removeFormer(ctx, st); err != nil {

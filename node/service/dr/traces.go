@@ -18,11 +18,11 @@ import (
 // hasTraces reports whether the files on this node suggest that a guest was replicated. Release 0.4.0 wrote no claim beside the
 // disks, and a power cut can precede the first. What cannot be read may be a trace.
 func (s *Service) hasTraces(ctx context.Context, id string) bool {
-	if !disk.IsMissing(filepath.Join(s.guestDir(id), claimFileName)) {
+	if !disk.IsMissing(filepath.Join(guestDir(s.StateDir, id), claimFileName)) {
 		return true
 	}
 
-	label, err := records.ReadGuestMetadataFile(s.guestDir(id)) // the registration reports an error
+	label, err := records.ReadGuestMetadataFile(guestDir(s.StateDir, id)) // the registration reports an error
 	if err == nil && !label.MarksReplication && s.Guests.Get(id) == nil {
 		return true // all other traces can be lost with the database, and no other node remembers the guest
 	}

@@ -47,7 +47,7 @@ func TestKeptSnapshotIsATrace(t *testing.T) {
 // A power cut between a takeover's creation of the guest and its first claim file leaves the same.
 func TestStreamFromAPointIsATrace(t *testing.T) {
 	s := withEmptyDatabase(t, tillWithCPUs(1).UUID, nil)
-	dir := s.dr.guestDir(s.id)
+	dir := guestDir(s.dr.StateDir, s.id)
 	s.Must(os.MkdirAll(dir, 0o700))
 	label := records.GuestMetadataFile{UUID: s.id, Spec: tillWithCPUs(1), InstantRestore: &records.InstantRestore{Target: storeName("leeds")}}
 	label.MarksReplication = true
@@ -58,7 +58,7 @@ func TestStreamFromAPointIsATrace(t *testing.T) {
 func TestFailedLookupOfAClaimHoldsUpNoOtherGuest(t *testing.T) {
 	withShop(t, func(_ *testing.T, s shop) {
 		id := s.MustCreate(agenttest.Spec("print", specs.ProtectNone))
-		s.Must(os.Symlink(claimFileName, filepath.Join(s.dr.guestDir(id), claimFileName))) // every access fails with ELOOP
+		s.Must(os.Symlink(claimFileName, filepath.Join(guestDir(s.dr.StateDir, id), claimFileName))) // every access fails with ELOOP
 		s.Must(s.Do("print", api.Start))
 	})
 }
@@ -84,7 +84,7 @@ func TestClaimFollowsTheDisksToAnotherNode(t *testing.T) {
 		s := newShop(n)
 		s.id = n.AddPeerGuest(agenttest.Spec("db", specs.ProtectRestart))
 		s.claim(1, offsite.Held, true)
-		dir := s.dr.guestDir(s.id)
+		dir := guestDir(s.dr.StateDir, s.id)
 
 		start := func() { s.Must(s.dr.Confirm(t.Context(), s.id)) }
 		for name, arrive := range map[string]func(){"replica": s.dr.keepSidecars, "migration": start} {
@@ -103,10 +103,10 @@ func TestClaimFollowsTheDisksToAnotherNode(t *testing.T) {
 func TestGuestOfAnOlderReleaseWaitsWithoutATrace(t *testing.T) {
 	withShop(t, func(t *testing.T, s shop) {
 		s = s.loseDatabase("guests")
-		label, err := records.ReadGuestMetadataFile(s.dr.guestDir(s.id))
+		label, err := records.ReadGuestMetadataFile(guestDir(s.dr.StateDir, s.id))
 		s.Must(err)
 		label.MarksReplication = false
-		s.Must(label.Write(s.dr.guestDir(s.id)))
+		s.Must(label.Write(guestDir(s.dr.StateDir, s.id)))
 
 		s.registerTill()
 		s.WantRefusal(s.dr.Confirm(t.Context(), s.id), api.Unsafe, "--confirm-not-promoted")

@@ -36,11 +36,11 @@ func (w *worker) verifyForMoves(ctx context.Context) {
 }
 
 func (w *worker) verifyNewest(ctx context.Context, st standing) error {
-	w.receiving.Lock()
-	store, points, err := w.pointsOf(ctx, st)
+	w.intake.lock()
+	store, points, err := w.service.pointsOf(ctx, st)
 	point := offsite.Contents{Points: points}.Newest()
 	defer w.inboxes.pin(point.ID)()
-	if w.receiving.Unlock(); err == nil {
+	if w.intake.unlock(); err == nil {
 		_, err = store.Verify(ctx, point.Key)
 	}
 	if !errors.Is(err, repository.ErrDamaged) {
@@ -54,7 +54,7 @@ func (w *worker) verifyNewest(ctx context.Context, st standing) error {
 
 // keepFormerDisksAhead does the reading for which a takeover would otherwise keep the guest waiting.
 func (w *worker) keepFormerDisksAhead(ctx context.Context) error {
-	st, err := w.standingOf(w.id)
+	st, err := w.claims.standingOf(w.id)
 	if err != nil || !st.hasOwnGuest() || st.claim.IsOwn {
 		return err
 	}

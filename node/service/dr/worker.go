@@ -4,30 +4,30 @@ import (
 	"cmp"
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/offsite"
+	"vmctl/node/service"
 )
 
 // worker is what this agent knows and does about one guest. Its goroutines run only while this node is responsible.
 type worker struct {
-	*Service
+	*service.Base
+	*Deps
 	id string
 
-	sending   chan struct{} // full while a point is taken or sent, and during a move
-	receiving sync.Mutex    // held while the inbox is changed
-	keeping   sync.Mutex    // held while points become snapshots
-	shortage  shortage      // guarded by receiving
-	outbox    outbox        // guarded by sending
+	service    *Service // for the checks and the dialing that commands use too
+	claims     *claims
+	inboxes    *inboxes
+	intake     *intake
+	clearances *clearances
+	lifetime   context.Context // the agent's
 
-	footprint atomic.Pointer[footprint] // nil after a change of the inbox
-
-	reportedRunning time.Time // when the other site last said that it runs the guest; guarded by claimMu
-	heard           time.Time // when it last said anything; guarded by claimMu
-	promoted        uint64    // the generation that a command to this agent has claimed; guarded by claimMu
+	sending chan struct{} // full while a point is taken or sent, and during a move
+	keeping sync.Mutex    // held while points become snapshots
+	outbox  outbox        // guarded by sending
 
 	removal struct { // the last attempt to remove the former guest; owned by followClaim
 		err error
@@ -72,7 +72,11 @@ const (
 func (s *Service) workerOf(id string) *worker {
 	w, exists := s.workers.Load(id)
 	if !exists {
-		w, _ = s.workers.LoadOrStore(id, &worker{Service: s, id: id, sending: make(chan struct{}, 1), changed: make(chan struct{})})
+		w, _ = s.workers.LoadOrStore(id, &worker{
+			Base: &s.Base, Deps: &s.Deps, id: id,
+			service: s, claims: s.claims, inboxes: s.inboxes, intake: s.inboxes.intakeOf(id), clearances: s.clearances, lifetime: s.lifetime,
+			sending: make(chan struct{}, 1), changed: make(chan struct{}),
+		})
 	}
 	return w.(*worker)
 }
@@ -104,7 +108,7 @@ func (w *worker) until(ctx context.Context, step func(standing, workerState) (is
 	defer ticker.Stop()
 	for ctx.Err() == nil {
 		now, changed := w.watch()
-		st, err := w.standingOf(w.id)
+		st, err := w.claims.standingOf(w.id)
 		if err != nil {
 			w.Log.Warn("cannot read the state of disaster recovery", "guest", w.id, "error", err)
 		} else if isDone, err := step(st, now); isDone || err != nil {
