@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"encoding/base64"
@@ -147,9 +146,12 @@ func readGuestPassword(in io.Reader, out io.Writer) (string, error) {
 	if terminal := terminalFile(in); terminal != nil {
 		return promptPassword(terminal, out)
 	}
-	line, err := bufio.NewReader(in).ReadString('\n')
-	if line = strings.TrimRight(line, "\r\n"); line == "" {
-		return "", errors.Join(errors.New("no password on standard input"), err)
+
+	input := scanLines(in)
+	input.Scan()
+	line := strings.TrimRight(input.Text(), "\r")
+	if line == "" {
+		return "", errors.Join(errors.New("no password on standard input"), input.Err())
 	}
-	return line, nil
+	return line, checkTypable(line)
 }

@@ -143,7 +143,15 @@ func readAccountPassword(c *cli.Context) (string, error) {
 		return promptPassword(terminal, c.App.ErrWriter)
 	}
 	data, err := parse.ReadText(c.App.Reader, "the password")
-	return strings.TrimRight(string(data), "\r\n"), err
+	if err != nil {
+		return "", err
+	}
+
+	password := strings.TrimRight(string(data), "\r\n")
+	if err := checkTypable(password); err != nil {
+		return "", api.Errorf(api.Usage, "read the password: %v", err)
+	}
+	return password, nil
 }
 
 func accountList(c *cli.Context, gate api.AccessClient) error {

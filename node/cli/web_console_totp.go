@@ -15,7 +15,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/web"
-	"vmctl/vm/parse"
 )
 
 // accountSetTOTP adds, replaces or removes a user's second factor. Only a new user is asked for a password.
@@ -27,7 +26,7 @@ func accountSetTOTP(c *cli.Context, gate api.AccessClient, a api.Account) error 
 	if _, err := gate.SSO(c.Context); err != nil { // an agent without this route knows no second factor either
 		return fmt.Errorf("check that the agent supports a second factor: %w", err)
 	}
-	input := bufio.NewScanner(c.App.Reader)
+	input := scanLines(c.App.Reader)
 	isNew := !slices.ContainsFunc(all, func(other api.Account) bool { return other.Name == a.Name })
 	switch terminal := terminalFile(c.App.Reader); {
 	case isNew && !c.Bool("totp"):
@@ -88,11 +87,10 @@ func readAnswer(input *bufio.Scanner, what string) (string, error) {
 		return "", api.Errorf(api.Usage, "read %s: standard input has no line for it, so nothing was changed", what)
 	}
 
-	answer, err := parse.NormalizeText(input.Bytes())
-	if err != nil {
-		return "", api.Errorf(api.Usage, "read %s from standard input: %v", what, err)
+	if err := checkTypable(input.Text()); err != nil {
+		return "", api.Errorf(api.Usage, "read %s: %v", what, err)
 	}
-	return string(answer), nil
+	return input.Text(), nil
 }
 
 // drawQRCode prints two rows of modules in each line, black on white whatever the terminal's theme.

@@ -7,12 +7,10 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net/url"
 	"os"
 	"path/filepath"
-	"syscall"
 	"time"
 
 	"vmctl/vm/parse"
@@ -143,12 +141,8 @@ func readSecret(path string) ([]byte, error) {
 	if path == "" {
 		return nil, nil
 	}
-	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
-	if err != nil {
-		return nil, fmt.Errorf("read secret_file: %w", err)
-	}
-	defer file.Close()
-	info, err := file.Stat()
+
+	info, err := os.Stat(path)
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("read secret_file: %w", err)
@@ -157,7 +151,8 @@ func readSecret(path string) ([]byte, error) {
 	case info.Mode().Perm()&0o077 != 0:
 		return nil, fmt.Errorf("read secret_file: other users may read it; run: chmod 600 %s", path)
 	}
-	secret, err := io.ReadAll(io.LimitReader(file, 4096))
+
+	secret, err := parse.ReadKeyFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("read secret_file: %w", err)
 	}
