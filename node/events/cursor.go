@@ -70,12 +70,11 @@ func (j *Journal) ResumeNotifications(notifier *Notifier, alarms *Alarms) error 
 	return nil
 }
 
-// lastPosition returns the serial number (Event.Position) of the newest stored event. It skips
-// events from earlier releases, which have no such number.
+// lastPosition returns the serial number (Event.Position) of the newest stored event.
 func (j *Journal) lastPosition() (position uint64, err error) {
 	err = j.db.View(func(tx *store.Tx) error {
 		for e, err := range eventLog.Backward(tx) {
-			if err == nil && e.Value.Position > 0 { // skip damaged entries
+			if err == nil { // skip damaged entries
 				position = e.Value.Position
 				return nil
 			}
@@ -94,7 +93,7 @@ func (j *Journal) eventsSince(position uint64) (list []Event) {
 				j.log.Error("cannot read an event, so no notification was sent for it", "sequence", e.Seq, "error", err)
 			case e.Value.Position > position:
 				list = append(list, e.Value.notification(j.node))
-			case e.Value.Position > 0:
+			default:
 				return nil
 			}
 		}

@@ -98,7 +98,7 @@ func TestNotificationsOutliveTheAgent(t *testing.T) {
 		}
 	}
 	n, kill := startAgent()
-	if err := n.db.Update(func(tx *store.Tx) error { // an event written by an older release
+	if err := n.db.Update(func(tx *store.Tx) error { // a log may begin with events without a position
 		_, err := eventLog.Append(tx, eventRecord{Kind: "old", Severity: Info})
 		return err
 	}); err != nil {
@@ -262,31 +262,4 @@ func TestCursorWritesAreRateLimited(t *testing.T) {
 			t.Errorf("stored %d times while nothing was delivered", idle-busy)
 		}
 	})
-}
-
-// TestOlderAgentReadsTheEvents checks that a release that predates the notification fields can
-// still decode stored events.
-func TestOlderAgentReadsTheEvents(t *testing.T) {
-	type older struct {
-		Time     time.Time         `msgpack:"time"`
-		Kind     string            `msgpack:"kind"`
-		Guest    string            `msgpack:"guest"`
-		Severity string            `msgpack:"severity"`
-		Message  string            `msgpack:"message"`
-		Detail   map[string]string `msgpack:"detail"`
-	}
-	db := openDB(t, filepath.Join(t.TempDir(), "db"))
-	defer db.Close()
-	d := newSilentRun(t, db)
-	d.alarms.RaiseOrClear("late", "web", true, "no checkpoint")
-	d.journal.Flush()
-	if err := db.View(func(tx *store.Tx) error {
-		e, err := store.NewLog[older]("events").Last(tx)
-		if v := e.Value; err == nil && (v.Kind != "late" || v.Guest != "web" || v.Severity != Alarm || v.Message != "no checkpoint" || v.Time.IsZero()) {
-			t.Errorf("the older agent reads %+v", v)
-		}
-		return err
-	}); err != nil {
-		t.Error(err)
-	}
 }

@@ -43,7 +43,7 @@ type eventRecord struct {
 	Detail   map[string]string `msgpack:"detail"`
 
 	// The following fields let the agent send a notification for the event after a restart; see
-	// Event. Position is 0 in records that earlier releases stored.
+	// Event.
 	Position uint64     `msgpack:"position,omitempty"`
 	ID       string     `msgpack:"id,omitempty"`
 	State    AlarmState `msgpack:"state,omitempty"`

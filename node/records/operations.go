@@ -9,8 +9,8 @@ import (
 // HostOperations holds, by job ID, this node's operations that belong to no existing guest.
 var HostOperations = store.NewTable[operation.Record]("operations")
 
-// StoredOperations returns the guest's unfinished operations. Older releases know a migration and an instant restore only
-// by their own fields, so those fields decide whether there is one.
+// StoredOperations returns the guest's unfinished operations. The fields of a migration and of an instant restore
+// decide whether there is one, in a record from another node too.
 func (r Guest) StoredOperations() operation.List {
 	list := r.Operations.Without(operation.OfKind(operation.Migrate))
 	implied := operation.Record{ID: r.Spec.UUID[:min(8, len(r.Spec.UUID))], Started: r.Created}

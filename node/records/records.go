@@ -182,7 +182,3 @@ type ReplicaVerification struct {
 	Repaired  int64     `msgpack:"repaired"`
 	Unsettled int64     `msgpack:"unsettled"`
 }
-
-// Schema lists the database migrations, oldest first. The first version needs none, because tables
-// are created on their first write.
-var Schema = []store.SchemaMigration{}

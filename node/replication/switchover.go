@@ -107,11 +107,7 @@ func (s *Secondary) markSwitchoverDisksConsistent(local records.LocalState, repl
 	if local.SwitchedOver == nil {
 		return nil
 	}
-	leftAt := local.SwitchedOverAt
-	if leftAt.IsZero() { // older agents did not record the time
-		leftAt = time.Now()
-	}
-	if err := replica.MarkDisksConsistent(leftAt); err != nil {
+	if err := replica.MarkDisksConsistent(local.SwitchedOverAt); err != nil {
 		return fmt.Errorf("turn the disks that the guest left here into a replica: %w", err)
 	}
 	return s.guest.UpdateLocalState(func(p *records.LocalState) { p.SwitchedOver = nil })

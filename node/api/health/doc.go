@@ -2,5 +2,5 @@
 // the site's incidents, and past failovers. The agent serves the results as fields, which the command line, the web console
 // and mail only show. The command line derives them itself only for an agent of an older release.
 //
-// Every function is pure, and no decision about a guest depends on one. Only legacy.go reads the text of a message.
+// Every function is pure, and no decision about a guest depends on one. None reads the text of a message.
 package health

@@ -87,7 +87,7 @@ func Failovers(events []api.Event) []api.Failover {
 
 		f := failoverOf(e)
 		if f.Cause == "" {
-			completeFromText(&f, e, logs)
+			f.Cause = failureOrDrill(f, logs[subject{f.From, f.VM}])
 		}
 		if f.Cause == string(ha.CauseSwitchover) || f.Cause == string(ha.CauseUnleased) {
 			continue
@@ -115,6 +115,17 @@ func failoverOf(takeover api.Event) api.Failover {
 		f.LastContact.Time = takeover.Time.Add(-time.Duration(silence) * time.Millisecond)
 	}
 	return f
+}
+
+// failureOrDrill finds the cause of a takeover whose event has none. Only the former owner's log tells of a drill.
+func failureOrDrill(f api.Failover, formerOwner []api.Event) string {
+	for _, e := range formerOwner {
+		isNear := e.Time.After(f.Time.Add(-Prelude)) && e.Time.Before(f.Time.Add(lossMargin))
+		if e.Kind == kindDrill && isNear && e.Time.After(f.LastContact.Time) { // a host may fail soon after a drill
+			return api.CauseDrill
+		}
+	}
+	return api.CauseFailure
 }
 
 // addClaim adds the unbroken series of decisions that has led to the takeover.

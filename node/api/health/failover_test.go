@@ -24,14 +24,10 @@ func TestFailovers(t *testing.T) {
 		facts.Silence = 3 * time.Second
 		return decision(10, ha.DecisionExplanation{Verdict: ha.TookOver, Reason: "any words", Takeover: facts}, isSelftest)
 	}
-	older := func(verdict ha.LeaseVerdict, text string) api.Event {
-		return decision(10, ha.DecisionExplanation{Verdict: verdict, Reason: text}, false)
-	}
-	lost := func(text string) api.Event {
-		return api.Event{Time: ago(10), Node: "b", Kind: "peer-lost", Message: text}
-	}
-	granted := older(ha.TookOver, "took over from a: w granted epoch 2")
 	drill := api.Event{Time: ago(20), Node: "a", VM: "web", Kind: "drill"}
+	lateDrill := api.Event{Time: ago(12), Node: "a", VM: "web", Kind: "drill"}
+	withoutCause := current(ha.TakeoverFacts{Cause: ha.CauseFailure}, false)
+	delete(withoutCause.Detail, "cause")
 
 	for name, test := range map[string]struct {
 		events []api.Event
@@ -43,11 +39,8 @@ func TestFailovers(t *testing.T) {
 		"stopped":    {[]api.Event{current(ha.TakeoverFacts{Cause: ha.CauseFailure, Stopped: true}, false)}, "failure of a, stopped, 2 steps"},
 		"switchover": {[]api.Event{current(ha.TakeoverFacts{Cause: ha.CauseSwitchover}, false)}, ""},
 
-		"older pair":       {[]api.Event{drill, lost("a has been unreachable for 2.5 s"), granted}, "failure of a, resumed, 3 steps, 3.5s"},
-		"older cluster":    {[]api.Event{granted, lost("c has been unreachable for 1m9s; a has been unreachable for 3s")}, "failure of a, resumed, 3 steps, 4s"},
-		"older drill":      {[]api.Event{drill, granted}, "drill of a, resumed, 3 steps"},
-		"older promotion":  {[]api.Event{older(ha.Promoted, "an operator confirmed that a is off: promoted at epoch 2")}, "manual of a, resumed, 3 steps"},
-		"older switchover": {[]api.Event{older(ha.TookOver, "switched over from a at epoch 2")}, ""},
+		"no cause, after a drill":  {[]api.Event{drill, withoutCause}, "failure of a, resumed, 3 steps, 4s"},
+		"no cause, during a drill": {[]api.Event{lateDrill, withoutCause}, "drill of a, resumed, 3 steps, 4s"},
 	} {
 		before := []api.Event{
 			decision(12, ha.DecisionExplanation{Verdict: ha.LeaseAlive}, false),

@@ -138,8 +138,8 @@ func (m *Maintainer) checkComplete(ctx context.Context, target records.BackupTar
 }
 
 // audit compares a target's files with its repository catalog, the list of backups that it should
-// contain, and returns what is missing. Older releases deleted backups without updating that
-// catalog, so audit omits the deletions that this cluster's event logs show. If updateCatalog is
+// contain, and returns what is missing. It omits the deletions that bypassed that
+// catalog, and that this cluster's event logs show. If updateCatalog is
 // set and nothing else is missing, audit updates the catalog.
 func (m *Maintainer) audit(ctx context.Context, target records.BackupTarget, thorough, updateCatalog bool) (repository.MissingDataReport, error) {
 	r, err := m.repos.get(ctx, target)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/records"
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/snapshot"
 	"vmctl/snapshot/schedule"
@@ -167,12 +168,13 @@ func TestOwnRemovalsExplainNoLoss(t *testing.T) {
 		removedText(stored, ""): false, removedText(stored, " by its user"): false,
 	} {
 		found := removals{backups: map[string]bool{}}
-		if found.add(api.Event{Kind: "backup-removed", Message: message}, "nas"); found.contains(missing) != want {
+		if found.add(records.WithUnlistedRemoval(api.Event{Kind: "backup-removed", Message: message}), "nas"); found.contains(missing) != want {
 			t.Errorf("%q explains a missing record: %v", message, !want)
 		}
 	}
 	found := removals{audited: time.Unix(3000, 0), backups: map[string]bool{}}
-	if found.add(api.Event{Kind: "backup-removed", Message: released, Time: api.Time{Time: time.Unix(2000, 0)}}, "nas"); found.contains(missing) {
+	found.add(records.WithUnlistedRemoval(api.Event{Kind: "backup-removed", Message: released, Time: api.Time{Time: time.Unix(2000, 0)}}), "nas")
+	if found.contains(missing) {
 		t.Error("a removal from before the last audit explains the loss of another backup of the same second")
 	}
 }

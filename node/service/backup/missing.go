@@ -3,7 +3,6 @@ package backup
 import (
 	"context"
 	"fmt"
-	"regexp"
 	"strings"
 	"time"
 
@@ -83,9 +82,8 @@ func absentText(name string, r records.BackupStatus) string {
 		name, r.Last.Local().Format(time.DateTime), r.Target)
 }
 
-// removals holds the backups that this cluster deleted from a target with an older vmctl release.
-// Such releases did not update the target's list of backups (the repository catalog), so their
-// deletions look like data loss. Only the event logs tell the two apart.
+// removals holds the backups that this cluster deleted from a target without updating the target's list of
+// backups (the repository catalog). Such deletions look like data loss. Only the event logs tell the two apart.
 type removals struct {
 	// audited is when the target's list of backups was last known to match its files. Earlier
 	// deletion events are ignored: the list already reflects them, and their one-second timestamps
@@ -95,20 +93,13 @@ type removals struct {
 	last    time.Time       // time of the latest deletion of a backup whose record was readable
 }
 
-// unlistedRemoval matches the event messages that older releases logged when they deleted a backup
-// without updating the target's list of backups. The wording must stay as those releases wrote it.
-var unlistedRemoval = regexp.MustCompile(`^(?:the backup of (\S+ of \S+ \S+) is removed from place (\S+)` +
-	`|the damaged record (\S+) is removed from place (\S+)` +
-	`|backup (\S+), which is missing in place (\S+), is given up)(?: by its user)?$`)
-
-// removedText returns the event message for a deleted backup. The message must not match
-// unlistedRemoval, the pattern by which deletions of older releases are recognized.
+// removedText returns the event message for a deleted backup.
 func removedText(t storedBackup, by string) string {
 	return fmt.Sprintf("the backup of %s of %s is removed from place %s%s (backup %s, origin %s)",
 		t.Spec.Name, t.Time.Local().Format(time.DateTime), t.target.Name, by, t.ID, t.origin)
 }
 
-// unlistedRemovals searches the event logs of all nodes for backups that an older release deleted
+// unlistedRemovals searches the event logs of all nodes for backups that were deleted
 // without updating the target's list of backups. An unreadable log is skipped. That is safe: the
 // backups then count as lost, which only suspends pruning.
 func (ts *Targets) unlistedRemovals(ctx context.Context, target string, audited time.Time) removals {
@@ -118,6 +109,9 @@ func (ts *Targets) unlistedRemovals(ctx context.Context, target string, audited 
 			if err != nil {
 				ts.Log.Info("cannot read which backups were removed", "peer", filter.Peer, "error", err)
 				break
+			}
+			if filter.Peer { // a host of 0.5.0 has not migrated its log
+				event = records.WithUnlistedRemoval(event)
 			}
 			found.add(event, target)
 		}
@@ -129,12 +123,12 @@ func (r *removals) add(event api.Event, target string) {
 	if event.Kind != "backup-removed" || event.Time.Before(r.audited) {
 		return
 	}
-	m := unlistedRemoval.FindStringSubmatch(event.Message)
-	if m == nil || m[2]+m[4]+m[6] != target {
+	id := event.Detail[records.DetailUnlisted]
+	if id == "" || event.Detail[records.DetailTarget] != target {
 		return
 	}
-	r.backups[m[1]+m[3]+m[5]] = true
-	if m[1] != "" && event.Time.After(r.last) {
+	r.backups[id] = true
+	if event.Detail[records.DetailWasReadable] != "" && event.Time.After(r.last) {
 		r.last = event.Time.Time
 	}
 }

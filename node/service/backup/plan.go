@@ -168,7 +168,7 @@ func (ts *Targets) removedGuestName(ctx context.Context, target records.BackupTa
 	if name := cmp.Or(ts.removed.RemovedGuestNames()[plan.VM], plan.VMName); name != "" {
 		return name
 	}
-	// An earlier release wrote the plan without a name. If the target is unreachable, the UUID still selects the plan.
+	// Only the backups still have the name. If the target is unreachable, the UUID still selects the plan.
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	list, _ := ts.listTarget(ctx, target)

@@ -86,8 +86,7 @@ func targetOfDamaged(unreachable map[string]error, key, from string) string {
 }
 
 // removeDamagedBackup removes an unreadable backup record from a target. others are the readable
-// backups. The wording of the logged event must not change, because unlistedRemovals searches the
-// event log for it.
+// backups.
 func (m *Maintainer) removeDamagedBackup(ctx context.Context, target, key string, others []storedBackup) error {
 	for _, g := range m.Guests.List() {
 		if needed, found := backupNeededBy(g.State()); found && needed.key == key {
@@ -102,7 +101,8 @@ func (m *Maintainer) removeDamagedBackup(ctx context.Context, target, key string
 		return err
 	}
 	m.needsPrune.Store(target, true)
-	m.Journal.Record(events.Info, "backup-removed", "", fmt.Sprintf("the damaged record %s is removed from place %s by its user", key, target))
+	m.Journal.Record(events.Info, "backup-removed", "", fmt.Sprintf("the damaged record %s is removed from place %s by its user", key, target),
+		records.DetailTarget, target, records.DetailUnlisted, key)
 	rows, err := m.catalog.guestStatuses("")
 	for _, r := range rows { // the record's guest is unknown, so check whether any guest's newest backup is now gone
 		remaining := slices.DeleteFunc(slices.Clone(others), func(t storedBackup) bool { return t.VM != r.VM || t.target.Name != target })

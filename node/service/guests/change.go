@@ -312,7 +312,7 @@ func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, op *guest.O
 		}
 	}
 	if spec.Recovery.Home == "" {
-		spec.Recovery.Home = e.Node // an older release wrote the spec without a home node
+		spec.Recovery.Home = e.Node
 	}
 	if err := e.topology.CheckClusterConstraints("change", spec, &old); err != nil {
 		return spec, nil, err

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/peerapi"
+	"vmctl/node/records"
 )
 
 const (
@@ -101,5 +102,5 @@ func (s *Service) failoverEventsOf(ctx context.Context, node string, filter api.
 		}
 		return nil
 	})
-	return list, err
+	return records.WithTakeoverFacts(list), err // a host of 0.5.0 has not migrated its log
 }
