@@ -97,9 +97,7 @@ func (s *Service) failoverEventsOf(ctx context.Context, node string, filter api.
 
 	var list []api.Event
 	err := peer.Events(ctx, filter, func(e api.Event) error {
-		if health.IsFailoverEvent(e) { // an older release sends all events
-			list = append(list, e)
-		}
+		list = append(list, e)
 		return nil
 	})
 	return records.WithTakeoverFacts(list), err // a host of 0.5.0 has not migrated its log
