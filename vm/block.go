@@ -3,6 +3,7 @@ package vm
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -79,12 +80,27 @@ func (d BlockDevice) execute(ctx context.Context, command string, args qmpObject
 	return d.Monitor.Execute(ctx, command, args, nil)
 }
 
+// executeHMP runs a command of the human monitor that prints nothing unless it fails.
+func (d BlockDevice) executeHMP(ctx context.Context, line string) error {
+	var output string
+	err := d.Monitor.Execute(ctx, "human-monitor-command", qmpObject{"command-line": line}, &output)
+	if err == nil && output != "" {
+		return errors.New(strings.TrimSpace(output))
+	}
+	return err
+}
+
+// reopen changes the options or the child of a node. QEMU drains and flushes the node first.
+func (d BlockDevice) reopen(ctx context.Context, options qmpObject) error {
+	return d.execute(ctx, "blockdev-reopen", qmpObject{"options": []qmpObject{options}})
+}
+
 // qmpObject holds the arguments of a QMP command, or a part of them.
 type qmpObject = map[string]any
 
 // BlockNodeNames holds the names of the nodes in a disk's block graph.
 type BlockNodeNames struct {
-	Top         string // used by the device and the mirror job
+	Top         string // used by the device, or by its sataNode
 	BelowFilter string // a pass-through node below Top, whose child is replaced for a relocation
 	Format      string // the format node
 	File        string
@@ -115,6 +131,7 @@ type blockNodeInfo struct {
 	Cache   struct {
 		Direct bool `json:"direct"`
 	} `json:"cache"`
+	DetectZeroes string `json:"detect_zeroes"`
 }
 
 type bitmapInfo struct {
@@ -331,11 +348,12 @@ func (m *Machine) DiskSizes(ctx context.Context) ([]int64, error) {
 // GrowDisk durably enlarges a disk of the running guest. file is the disk's image. QEMU refuses to
 // resize a disk that has a mirror job.
 func (m *Machine) GrowDisk(ctx context.Context, diskIndex int, file DiskFile, size int64) error {
-	nodes, current, err := queryDiskNodes(ctx, m.monitor, diskNumbers(m.Spec())...)
+	graph, err := queryBlockNodes(ctx, m.monitor)
 	if err != nil {
 		return err
 	}
-	if current[diskIndex] > size { // QEMU would shrink the disk
+	node := graph[m.blockDevice(diskIndex).deviceNode(graph)]
+	if node.Image.Size > size { // QEMU would shrink the disk
 		return disk.ErrShrink
 	}
 	d := m.Spec().Disks[diskIndex]
@@ -344,11 +362,11 @@ func (m *Machine) GrowDisk(ctx context.Context, diskIndex int, file DiskFile, si
 			return err
 		}
 	} else if d.Preallocate && file.Format == specs.FormatRaw && !disk.IsRBD(file.Path) { // block_resize does not allocate space
-		if err := disk.Preallocate(file.Path, current[diskIndex], size); err != nil {
+		if err := disk.Preallocate(file.Path, node.Image.Size, size); err != nil {
 			return err
 		}
 	}
-	if err := m.monitor.Execute(ctx, "block_resize", map[string]any{"node-name": nodes[diskIndex].Top, "size": size}, nil); err != nil {
+	if err := m.monitor.Execute(ctx, "block_resize", map[string]any{"node-name": node.Name, "size": size}, nil); err != nil {
 		return fmt.Errorf("resize disk %s in QEMU: %w", d.Name, err)
 	}
 	return disk.Sync(file.Path)

@@ -105,7 +105,7 @@ func (d BlockDevice) startMirrorJob(ctx context.Context, job qmpObject, socket s
 	if can, err := d.canLogRequests(ctx, graph); err != nil {
 		return err
 	} else if !can {
-		job["device"] = nodes.Top
+		job["device"] = d.deviceNode(graph)
 		return d.execute(ctx, "blockdev-mirror", job)
 	}
 	if err := d.removeActivityLogFilter(ctx, graph); err != nil {

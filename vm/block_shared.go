@@ -11,10 +11,11 @@ import (
 	"vmctl/vm/specs"
 )
 
-// IsSharedNode reports whether a QEMU block node is the top node of a shared disk.
+// IsSharedNode reports whether a QEMU block node is the one that the device of a shared disk uses.
 func IsSharedNode(s specs.Spec, name string) bool {
 	for i, d := range s.Disks {
-		if InitialBlockNodes(s.DiskSlotNumber(i)).Top == name {
+		slot := s.DiskSlotNumber(i)
+		if name == InitialBlockNodes(slot).Top || name == sataNode(slot) {
 			return d.IsShared()
 		}
 	}

@@ -2,9 +2,7 @@ package vm
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"vmctl/vm/disk"
@@ -102,12 +100,8 @@ func (d BlockDevice) finishStream(ctx context.Context, used BlockNodeNames) erro
 // guest. qemu-io's command flush reports no error, whereas a reopen without changes flushes and does.
 func (d BlockDevice) flush(ctx context.Context, graph map[string]blockNodeInfo, used BlockNodeNames) error {
 	err := disk.Sync(graph[used.File].File)
-	var output string
 	if err == nil {
-		err = d.Monitor.Execute(ctx, "human-monitor-command", qmpObject{"command-line": "qemu-io " + used.Format + " reopen"}, &output)
-	}
-	if err == nil && output != "" {
-		err = errors.New(strings.TrimSpace(output))
+		err = d.executeHMP(ctx, "qemu-io "+used.Format+" reopen")
 	}
 	if err != nil {
 		return fmt.Errorf("flush disk %s: %w", d.Name, err)

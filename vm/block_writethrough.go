@@ -14,8 +14,9 @@ import (
 )
 
 // Every write to a disk that drops FUA must be durable when it completes. QEMU's write-cache=off cannot ensure that,
-// because the guest may turn the cache on, as Windows does at every boot. The image is therefore opened with O_DSYNC.
+// because the guest may turn the cache on, as Windows does at every boot. A raw image is therefore opened with O_DSYNC.
 // QEMU has no option for that flag and refuses a descriptor that has it, so its own descriptor is replaced.
+// If that fails, and for qcow2, whose tables QEMU caches, the disk gets the slower flush filter.
 
 // writeThroughFDName is the name under which QEMU holds the new descriptor until it has replaced the old one.
 const writeThroughFDName = "vmctl-write-through"
@@ -23,10 +24,11 @@ const writeThroughFDName = "vmctl-write-through"
 // detectsZeroes reports whether QEMU may turn written zeros into holes. O_DSYNC does not make a hole durable.
 func detectsZeroes(d specs.Disk) bool { return !d.Preallocate && !d.DropsFUA() }
 
-// writeThroughState is the outcome of the last attempt to replace QEMU's descriptors.
+// writeThroughState is the outcome of the last attempt to make the disks write-through.
 type writeThroughState struct {
-	token     chan struct{} // held while descriptors are replaced or closed, because QEMU reuses their numbers
-	hasFailed atomic.Bool
+	token        chan struct{} // held while descriptors are replaced or closed, because QEMU reuses their numbers
+	isPending    atomic.Bool
+	cachesTables atomic.Bool
 }
 
 func (w *writeThroughState) withLock(ctx context.Context, run func() error) error {
@@ -40,16 +42,20 @@ func (w *writeThroughState) withLock(ctx context.Context, run func() error) erro
 	return run()
 }
 
-// RetryWriteThrough returns nil if the images of the disks that drop FUA are write-through. If the last attempt to make
-// them so has failed, it tries again.
+// CachesQcow2Tables reports whether a SATA disk is a qcow2 image that this QEMU cannot flush after each write.
+// Only a conversion or another QEMU helps then, so RetryWriteThrough does not report it.
+func (m *Machine) CachesQcow2Tables() bool { return m.writeThrough.cachesTables.Load() }
+
+// RetryWriteThrough returns nil if the images of the disks that drop FUA are write-through. If the guest has just been
+// adopted, or the last attempt to make them so has failed, it tries.
 func (m *Machine) RetryWriteThrough(ctx context.Context) error {
-	if !m.writeThrough.hasFailed.Load() {
+	if !m.writeThrough.isPending.Load() {
 		return nil
 	}
 	return m.makeWriteThrough(ctx)
 }
 
-// ensureWriteThrough leaves a failure to RetryWriteThrough, because it must not stop a failover or the adoption of a guest.
+// ensureWriteThrough leaves a failure to RetryWriteThrough, because it must not stop a failover.
 func (m *Machine) ensureWriteThrough(ctx context.Context) {
 	err := m.makeWriteThrough(ctx)
 	if err != nil {
@@ -57,20 +63,20 @@ func (m *Machine) ensureWriteThrough(ctx context.Context) {
 	}
 }
 
-// makeWriteThrough makes the images of the disks that drop FUA write-through. It neither pauses the guest nor drains a disk.
+// makeWriteThrough makes the images of the disks that drop FUA write-through. It drains a disk only to change its nodes.
 func (m *Machine) makeWriteThrough(ctx context.Context) error {
 	if m.platform.ReplaceFD == nil || !m.Spec().DropsFUA() {
 		return nil
 	}
 
-	// A file on a dead NFS server blocks every system call, and must not keep the agent from adopting the guest.
+	// A file on a dead NFS server blocks every system call, and must not block the caller.
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	result := make(chan error, 1)
 	go func() {
 		result <- m.writeThrough.withLock(ctx, func() error {
-			err := m.reopenImages(ctx)
-			m.writeThrough.hasFailed.Store(err != nil)
+			err := m.makeDisksWriteThrough(ctx)
+			m.writeThrough.isPending.Store(err != nil)
 			return err
 		})
 	}()
@@ -82,32 +88,71 @@ func (m *Machine) makeWriteThrough(ctx context.Context) error {
 		err = fmt.Errorf("make the images write-through: %w", ctx.Err())
 	}
 	if err != nil {
-		m.writeThrough.hasFailed.Store(true)
+		m.writeThrough.isPending.Store(true)
 	}
 	return err
 }
 
-func (m *Machine) reopenImages(ctx context.Context) error {
-	s := m.Spec()
+func (m *Machine) makeDisksWriteThrough(ctx context.Context) error {
 	graph, err := queryBlockNodes(ctx, m.monitor)
-	for i, d := range s.Disks {
-		nodes, _ := activeNodes(graph, s.DiskSlotNumber(i))
-		file := graph[nodes.File]
-		hasDescriptor := file.Driver == "file" || file.Driver == "host_device" // RBD has none, and no cache either
-		if d.DropsFUA() && hasDescriptor {
-			err = errors.Join(err, m.reopenWriteThrough(ctx, file.path()))
+	if err != nil {
+		return err
+	}
+
+	cachesTables := false
+	for i, d := range m.Spec().Disks {
+		if !d.DropsFUA() {
+			continue
+		}
+
+		device := m.blockDevice(i)
+		used, _ := activeNodes(graph, device.SlotNumber)
+		var failure error
+		if graph[used.Format].Driver == specs.FormatRaw {
+			failure = m.makeRawWriteThrough(ctx, device, graph, used)
+		} else {
+			failure = device.insertFlushFilter(ctx, graph)
+			if errors.Is(failure, errNoFlushFilter) { // O_DSYNC still saves the writes to allocated clusters
+				cachesTables = true
+				failure = m.reopenWriteThrough(ctx, graph[used.File])
+			}
+		}
+		if failure != nil {
+			err = errors.Join(err, fmt.Errorf("make disk %s write-through: %w", d.Name, failure))
 		}
 	}
+
+	m.writeThrough.cachesTables.Store(cachesTables)
 	return err
 }
 
-func (m *Machine) reopenWriteThrough(ctx context.Context, path string) (err error) {
-	defer func() {
+func (m *Machine) makeRawWriteThrough(ctx context.Context, d BlockDevice, graph map[string]blockNodeInfo, used BlockNodeNames) error {
+	reopenErr := m.reopenWriteThrough(ctx, graph[used.File])
+	if reopenErr != nil {
+		err := d.insertFlushFilter(ctx, graph)
 		if err != nil {
-			err = fmt.Errorf("make %s write-through: %w", path, err)
+			return errors.Join(reopenErr, err)
 		}
-	}()
+		m.log.Warn("cannot open a SATA disk with O_DSYNC; it is flushed after each write instead, which is slower", "disk", d.Name, "error", reopenErr)
+		return nil
+	}
 
+	if graph[used.Format].DetectZeroes != "off" { // release 0.5.0 has started the guest
+		err := d.reopen(ctx, d.rawNode(used.Format, used.File))
+		if err != nil {
+			return err
+		}
+	}
+	return d.removeFlushFilter(ctx, graph)
+}
+
+// reopenWriteThrough gives the descriptors of a file node O_DSYNC.
+func (m *Machine) reopenWriteThrough(ctx context.Context, file blockNodeInfo) error {
+	if file.Driver != "file" && file.Driver != "host_device" { // RBD has no descriptor, and no cache either
+		return nil
+	}
+
+	path := file.path()
 	pid := m.guard.QEMUPID()
 	image, err := os.Stat(fmt.Sprintf("/proc/%d/root/%s", pid, path)) // as QEMU's sandbox shows it
 	if err != nil {

@@ -65,11 +65,16 @@ func TestAdoptedSATADiskBecomesWriteThrough(t *testing.T) {
 	awaitCount(t, r.Layout, 1)
 	path := r.Layout.DiskFile(r.Spec.Disks[0], false).Path
 	before := imageDescriptor(t, first, path)
+	nodes := InitialBlockNodes(0)
+	asReleased := first.blockDevice(0).rawNode(nodes.Format, nodes.File)
+	asReleased["detect-zeroes"] = "unmap"
+	must(t, first.blockDevice(0).reopen(t.Context(), asReleased))
 	must(t, first.Close())
 
 	m := NewMachine(p, r.Spec, r.Layout, first.guard)
 	must(t, m.ReconnectToRunningQEMU(t.Context()))
 	defer m.Close()
+	must(t, m.RetryWriteThrough(t.Context()))
 	awaitCount(t, r.Layout, lastCount(t, r.Layout)+2)
 
 	after := imageDescriptor(t, m, path)
@@ -79,15 +84,18 @@ func TestAdoptedSATADiskBecomesWriteThrough(t *testing.T) {
 	if len(after.Locks) == 0 || !slices.Equal(before.Locks, after.Locks) {
 		t.Errorf("the locks %v have become %v", before.Locks, after.Locks)
 	}
+	if turnsZerosIntoHoles(t, m, nodes) {
+		t.Error("the disk turns zeros into holes")
+	}
 	resize := exec.CommandContext(t.Context(), r.Host.QEMUImg, "resize", "-f", "raw", path, "2M")
 	if resize.Run() == nil {
 		t.Error("qemu-img can change the image")
 	}
 }
 
-func TestForbiddenPtraceIsReportedUntilItIsAllowed(t *testing.T) {
+func TestForbiddenPtraceOnRHELIsReportedUntilItIsAllowed(t *testing.T) {
 	t.Parallel()
-	p, r := realPlatform(t), requestWithBothBuses(t)
+	p, r := rhelPlatform(t), requestWithBothBuses(t)
 	var isAllowed atomic.Bool
 	replace := p.ReplaceFD
 	p.ReplaceFD = func(pid, fd, replacement int) error {
@@ -182,7 +190,7 @@ func TestCancelledRelocationLeavesTheDiskWriteThrough(t *testing.T) {
 // The test sees the sync by its failure: the image loses its name during the swap.
 func TestImageIsSyncedAfterTheSwap(t *testing.T) {
 	t.Parallel()
-	p, r := realPlatform(t), requestWithBothBuses(t)
+	p, r := rhelPlatform(t), requestWithBothBuses(t)
 	path, replace := r.Layout.DiskFile(r.Spec.Disks[0], false).Path, p.ReplaceFD
 	p.ReplaceFD = nil
 	m := mustStart(t, p, r)

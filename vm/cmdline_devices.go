@@ -45,7 +45,12 @@ func diskArguments(i int, d specs.Disk, file DiskFile, l Layout) []string {
 		top := fmt.Sprintf(`json:{"driver":"raw","node-name":%q,"file":%q}`, node.Top, node.BelowFilter)
 		return append(line, "-drive", "if=none,id="+tpmDriveID+",file="+escapeOption(top)+common)
 	}
-	return append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Top, node.BelowFilter, common))
+
+	line = append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", node.Top, node.BelowFilter, common))
+	if d.Bus == specs.BusSATA { // the flush filter goes below this node
+		line = append(line, "-blockdev", fmt.Sprintf("driver=raw,node-name=%s,file=%s%s", sataNode(i), node.Top, common))
+	}
+	return line
 }
 
 // diskDeviceArguments returns the QEMU arguments of the device that uses the i-th disk.
@@ -72,7 +77,7 @@ func diskDeviceArguments(s specs.Spec, i int, l Layout, o StartOptions) []string
 		if s.Protection.Level != specs.ProtectNone && (!s.HasSATATrim() || o.NoSATATrim) {
 			rest += ",discard_granularity=0"
 		}
-		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.SATAPort(i), top, rest+","+errorPolicy(s, d))}
+		return []string{"-device", fmt.Sprintf("ide-hd,id=vd%d,bus=ide.%d,drive=%s,%s", n, s.SATAPort(i), sataNode(n), rest+","+errorPolicy(s, d))}
 	}
 	// Set num-queues explicitly. QEMU would default to one queue per vCPU, but a device state loads
 	// only into a device with the same number of queues.

@@ -121,7 +121,6 @@ func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
 		// Locate the UEFI flash early, because that fails while the guest writes to it; SaveDevices retries after an error.
 		_, _ = FirmwareTPMAndCDROMs{m}.flash(ctx)
 	}
-	m.ensureWriteThrough(ctx)
 	w := watcher{machine: m, events: events, tracker: runStateTracker{State: state, Reported: state}}
 	w.tracker.Evidence.Panicked = state == StatePanicked
 	w.tracker.IOError = state == StateIOError

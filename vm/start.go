@@ -164,6 +164,8 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errLaunch, err)
 	}
+
+	m.ensureWriteThrough(ctx)
 	return m, nil
 }
 
@@ -202,6 +204,9 @@ func (m *Machine) ReconnectToRunningQEMU(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+
+	// Left to RetryWriteThrough, because it may drain the disks, whose requests can wait for the rest of the adoption.
+	m.writeThrough.isPending.Store(true)
 	return m.attach(ctx, monitor)
 }
 
