@@ -135,7 +135,7 @@ func TestQcow2OnSATAKeepsUnflushedWrites(t *testing.T) {
 			mirror, replica := g.mirror()
 			g.commit()
 			runImageTool(t, "qemu-io", "-r", "-U", "-f", "raw", "-c", "read -P 7 2M 4k", replica)
-			must(t, mirror.Stop(t.Context()))
+			must(t, mirror.ForceStop(t.Context()))
 			g.mirror()
 		},
 		"after its adoption": func(t *testing.T, g *sataGuest) {
@@ -260,13 +260,13 @@ func TestQcow2OnRHELIsReported(t *testing.T) {
 	g := newSATAGuest(t, specs.FormatQcow2)
 	g.start(rhelPlatform(t))
 	g.mirror()
-	if !g.CachesQcow2Tables() {
-		t.Error("the qcow2 image is not reported")
+	if !g.LacksFlushFilter() {
+		t.Error("the lack of the filter is not reported")
 	}
 
 	g.relocate(specs.FormatRaw)
-	if g.CachesQcow2Tables() {
-		t.Error("the raw image is reported")
+	if !imageDescriptor(t, g.Machine, g.image.Path).IsWriteThrough() {
+		t.Error("the converted image is not write-through")
 	}
 }
 

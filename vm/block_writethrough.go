@@ -26,9 +26,9 @@ func detectsZeroes(d specs.Disk) bool { return !d.Preallocate && !d.DropsFUA() }
 
 // writeThroughState is the outcome of the last attempt to make the disks write-through.
 type writeThroughState struct {
-	token        chan struct{} // held while descriptors are replaced or closed, because QEMU reuses their numbers
-	isPending    atomic.Bool
-	cachesTables atomic.Bool
+	token       chan struct{} // held while descriptors are replaced or closed, because QEMU reuses their numbers
+	isPending   atomic.Bool
+	lacksFilter atomic.Bool
 }
 
 func (w *writeThroughState) withLock(ctx context.Context, run func() error) error {
@@ -42,9 +42,9 @@ func (w *writeThroughState) withLock(ctx context.Context, run func() error) erro
 	return run()
 }
 
-// CachesQcow2Tables reports whether a SATA disk is a qcow2 image that this QEMU cannot flush after each write.
-// Only a conversion or another QEMU helps then, so RetryWriteThrough does not report it.
-func (m *Machine) CachesQcow2Tables() bool { return m.writeThrough.cachesTables.Load() }
+// LacksFlushFilter reports whether this QEMU is known to be unable to flush a SATA disk after each write. Only a
+// conversion or another QEMU makes a qcow2 image safe then, so RetryWriteThrough does not report it.
+func (m *Machine) LacksFlushFilter() bool { return m.writeThrough.lacksFilter.Load() }
 
 // RetryWriteThrough returns nil if the images of the disks that drop FUA are write-through. If the guest has just been
 // adopted, or the last attempt to make them so has failed, it tries.
@@ -99,13 +99,16 @@ func (m *Machine) makeDisksWriteThrough(ctx context.Context) error {
 		return err
 	}
 
-	cachesTables := false
 	for i, d := range m.Spec().Disks {
 		if !d.DropsFUA() {
 			continue
 		}
 
 		device := m.blockDevice(i)
+		if graph[sataNode(device.SlotNumber)].Name == "" {
+			m.writeThrough.lacksFilter.Store(true)
+		}
+
 		used, _ := activeNodes(graph, device.SlotNumber)
 		var failure error
 		if graph[used.Format].Driver == specs.FormatRaw {
@@ -113,7 +116,7 @@ func (m *Machine) makeDisksWriteThrough(ctx context.Context) error {
 		} else {
 			failure = device.insertFlushFilter(ctx, graph)
 			if errors.Is(failure, errNoFlushFilter) { // O_DSYNC still saves the writes to allocated clusters
-				cachesTables = true
+				m.writeThrough.lacksFilter.Store(true)
 				failure = m.reopenWriteThrough(ctx, graph[used.File])
 			}
 		}
@@ -121,8 +124,6 @@ func (m *Machine) makeDisksWriteThrough(ctx context.Context) error {
 			err = errors.Join(err, fmt.Errorf("make disk %s write-through: %w", d.Name, failure))
 		}
 	}
-
-	m.writeThrough.cachesTables.Store(cachesTables)
 	return err
 }
 

@@ -20,7 +20,6 @@ import (
 	"vmctl/vm/guard"
 	"vmctl/vm/host"
 	"vmctl/vm/network"
-	"vmctl/vm/ptrace"
 	"vmctl/vm/specs"
 	"vmctl/vm/uffd"
 	"vmctl/vm/watchdog"
@@ -55,7 +54,7 @@ func ExamineHost(ctx context.Context, guests ...specs.Spec) []Finding {
 	findings := append([]Finding{checkQEMU()}, checkGuestHardware(ctx, accel, guests)...)
 	return append(findings,
 		kvm, checkCPULevel(accel),
-		checkUEFI(vm.CheckUEFIInstalled(true)), checkSwtpm(), checkSmartctl(), checkSATATrim(), checkWriteThrough(ptrace.Check()),
+		checkUEFI(vm.CheckUEFIInstalled(true)), checkSwtpm(), checkSmartctl(), checkSATATrim(), checkSATACommits(),
 		checkMemory(), checkShm(), checkSwap(), checkTun(), checkSwtpmProfile("/"),
 		checkMACFilter(network.CheckNICFilterSupport()), checkBridgeFirewall("/proc/sys/net/bridge", network.BridgesBlockedByFirewall),
 		checkBridgePorts("/sys/class/net"), checkSpanningTree("/sys/class/net"),
@@ -230,17 +229,6 @@ func checkDirtyTracking(mode uffd.WriteFaultMode, err error) Finding {
 		return Finding{GradeWarning, subject, "uffd-sync: the first write to a page after a checkpoint waits for the agent", uffd.NewerKernelAdvice}
 	}
 	return Finding{GradeOK, subject, "uffd-async: the kernel tracks them", ""}
-}
-
-// checkWriteThrough reports whether the agent can make the images of SATA disks write-through, for which it needs ptrace.
-func checkWriteThrough(forbidden error) Finding {
-	const subject = "SATA commits"
-	if forbidden != nil {
-		return Finding{GradeWarning, subject, "ptrace does not work: " + oneLine(forbidden),
-			"a power cut of this host can lose what Windows has committed to a SATA disk; " +
-				"run vmctl as root, with kernel.yama.ptrace_scope below 3 and no security policy that denies ptrace, or use virtio disks"}
-	}
-	return Finding{GradeOK, subject, "ptrace works, so each write to a raw SATA disk is durable", ""}
 }
 
 func checkLeaseBackstop(unsupported error) Finding {

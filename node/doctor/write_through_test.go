@@ -7,11 +7,11 @@ import (
 )
 
 func TestForbiddenPtraceIsAFinding(t *testing.T) {
-	if got := checkWriteThrough(nil); got.Grade != GradeOK {
+	if got := checkWriteThrough(nil, false); got.Grade != GradeOK {
 		t.Errorf("with ptrace: %+v", got)
 	}
 
-	got := checkWriteThrough(syscall.EPERM)
+	got := checkWriteThrough(syscall.EPERM, false)
 	if got.Grade != GradeWarning || !strings.Contains(got.Found, syscall.EPERM.Error()) || !strings.Contains(got.Advice, "ptrace_scope") {
 		t.Errorf("without ptrace: %+v", got)
 	}

@@ -121,6 +121,7 @@ func probeQEMU(program string, devices []string) (caps specs.QEMUCapabilities, e
 	caps.DeprecatedMachines = parseDeprecatedMachines(machines)
 	caps.SafeSATATrim = hasSafeSATATrim(infoText(ctx, program, "-version"))
 	caps.ForcesTPMPPI = forcesTPMPPI(infoText(ctx, program, "-device", "tpm-tis,help"))
+	caps.LacksFlushFilter = lacksFlushFilter(infoText(ctx, program, "-machine", "none", "-display", "none", "-drive", "format=help"))
 	caps.Devices = parseDevices(list("-device"), devices)
 	caps.CPUs = parseCPUModels(list("-cpu"))
 	caps.TCG, _ = probeCPU(ctx, program, "tcg") // on failure, guests get BaselineCPU

@@ -39,6 +39,14 @@ func forcesTPMPPI(options string) bool {
 	return strings.Contains(options, " tpmdev=") && !strings.Contains(options, " ppi=")
 }
 
+// lacksFlushFilter reads the output of -drive format=help, whose first line lists the drivers that a user may open for writing.
+func lacksFlushFilter(formats string) bool {
+	line, _, _ := strings.Cut(formats, "\n")
+	list, isKnown := strings.CutPrefix(line, "Supported formats:")
+	isMissing := func(driver string) bool { return !slices.Contains(strings.Fields(list), driver) }
+	return isKnown && slices.ContainsFunc([]string{"blklogwrites", "quorum", "blkdebug", "null-co", "replication"}, isMissing)
+}
+
 // parseDeprecatedMachines returns the machine types that the output of -machine help marks as deprecated.
 func parseDeprecatedMachines(text string) (names []string) {
 	for line := range strings.Lines(text) {

@@ -30,3 +30,16 @@ func TestGuestDoesNotResumeOnAMoreVulnerableCPU(t *testing.T) {
 		t.Errorf("to the immune CPU: %v", err)
 	}
 }
+
+func TestLacksFlushFilter(t *testing.T) {
+	const all = " blkdebug blklogwrites null-co qcow2 quorum raw replication\n"
+	for formats, want := range map[string]bool{
+		"":                         false,
+		"Supported formats:" + all: false,
+		"Supported formats: blkdebug null-co qcow2 raw\nSupported formats (read-only):" + all: true,
+	} {
+		if got := lacksFlushFilter(formats); got != want {
+			t.Errorf("%q: got %t", formats, got)
+		}
+	}
+}

@@ -9,22 +9,22 @@ func (d Disk) DropsFUA() bool { return d.Bus == BusSATA }
 // DropsFUA reports whether any of the guest's disks does.
 func (s Spec) DropsFUA() bool { return slices.ContainsFunc(s.Disks, Disk.DropsFUA) }
 
-// LosesFUAIn reports whether a power cut can undo a FUA write to this disk if its image has the given format.
-// QEMU keeps the tables of a qcow2 image in memory until a flush.
-func (d Disk) LosesFUAIn(format string) bool { return d.DropsFUA() && format == FormatQcow2 }
+// NeedsFlushesIn reports whether each write to this disk needs a flush of its own if its image has the given format.
+// QEMU keeps the tables of a qcow2 image in memory until then.
+func (d Disk) NeedsFlushesIn(format string) bool { return d.DropsFUA() && format == FormatQcow2 }
 
-// FUAWarnings names the disks on which a FUA write is not durable on the guest's own host.
+// FUAWarnings names the disks on which honouring FUA is slow.
 func (s Spec) FUAWarnings() (warnings []string) {
 	for _, d := range s.Disks {
-		if !d.LosesFUAIn(d.Format) {
+		if !d.NeedsFlushesIn(d.Format) {
 			continue
 		}
 
 		remedy := "vmctl converts it to raw"
 		if d.Path != "" {
-			remedy = "convert it to raw, or attach it to virtio"
+			remedy = "a raw image or virtio is faster"
 		}
-		warnings = append(warnings, "disk "+d.Name+" is a qcow2 image on SATA, where a power cut can lose the latest commits of a Windows guest; "+remedy)
+		warnings = append(warnings, "disk "+d.Name+" is a qcow2 image on SATA, where each write needs a flush of its own; "+remedy)
 	}
 	return warnings
 }

@@ -140,6 +140,8 @@ type QEMUCapabilities struct {
 	DeprecatedMachines []string `msgpack:"deprecated_machines,omitempty"`
 	// SafeSATATrim is set if QEMU can pause a guest in the middle of a TRIM on a SATA disk.
 	SafeSATATrim bool `msgpack:"safe_sata_trim,omitempty"`
+	// LacksFlushFilter is set if QEMU is known to lack the drivers that flush a disk after each write, as on RHEL.
+	LacksFlushFilter bool `msgpack:"-"`
 	// ForcesTPMPPI is set if a TPM cannot do without its Physical Presence Interface, as from QEMU 11.1.
 	ForcesTPMPPI bool `msgpack:"-"`
 	// Devices lists the supported devices among ProbedDrivers.

@@ -6,6 +6,8 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -52,6 +54,22 @@ func TestFUAOnABlockDevice(t *testing.T) {
 	c := startCommitter(s, "path="+path+",format=raw")
 	for n := range 2 {
 		c.survive(n)
+	}
+}
+
+// TestFUAOnQcow2 commits to new clusters of a qcow2 image. The guest comes back on that image, not on its replica.
+func TestFUAOnQcow2(t *testing.T) {
+	binary := buildVmctl(t)
+	for _, level := range []string{unprotected, durable} {
+		t.Run(level, func(t *testing.T) {
+			c := startCommitter(newSite(t, binary, level, committerMemory), "1G")
+			c.awaitGuest(isRunning)
+			c.awaitLevel()
+			c.vmctl("vm", "disk", "move", lab.GuestName, "disk0", "default", "--format", "qcow2")
+			for range 2 {
+				c.survive(3)
+			}
+		})
 	}
 }
 
@@ -114,13 +132,24 @@ func (c *committer) survive(n int) {
 	view := c.awaitGuest(isRunning)
 	c.guest.Follow(c.owner)
 	c.must(c.guest.Rest(c.t.Context()))
-	lost, err := c.client.Lost(view.Disks[0].Path)
+	lost, err := c.client.Lost(c.asRaw(view.Disks[0].Path))
 	c.must(err)
 	count, _ := c.client.Commits()
 	if len(lost) > 0 {
 		c.t.Fatalf("cut %d: %s: %d of %d confirmed commits are lost: %v", n+1, what, len(lost), count, lost)
 	}
 	c.t.Logf("cut %d: %s: %s has all %d confirmed commits (%.0f s)", n+1, what, c.owner.Name, count, time.Since(began).Seconds())
+}
+
+// asRaw returns the path of a raw image with the content of the given one.
+func (c *committer) asRaw(path string) string {
+	if filepath.Ext(path) != ".qcow2" {
+		return path
+	}
+
+	raw := filepath.Join(c.t.TempDir(), "copy.raw")
+	c.must(exec.Command("qemu-img", "convert", "-U", "-f", "qcow2", path, raw).Run())
+	return raw
 }
 
 // cutPower alternates between the owner and all hosts, after which either copy of the disk must do.

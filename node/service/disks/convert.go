@@ -30,8 +30,8 @@ const (
 // errInternalSnapshots means that a conversion would discard something, which only the user may decide.
 var errInternalSnapshots = errors.New("the image has internal snapshots")
 
-// Converter turns the qcow2 images of SATA disks into raw files, because a power cut can undo a FUA write to them.
-// It does not matter how a disk came to be such an image. A file that the user supplied (path=) only raises the alarm.
+// Converter turns the qcow2 images of SATA disks into raw files, because flushing them after each write is slow, and
+// some QEMUs cannot do it. It never converts a file that the user supplied (path=).
 type Converter struct {
 	mover *Mover
 
@@ -59,15 +59,21 @@ func (c *Converter) Run(ctx context.Context) {
 	task.Every(ctx, conversionPollInterval, func() { c.ConvertDue(ctx) })
 }
 
-// unsafeDisks returns the disks that lose FUA writes, if this node owns the guest. A template never runs.
-func unsafeDisks(g *guest.Guest) (disks []specs.Disk) {
+// canFlushWrites reports whether the guest's QEMU, or else the installed one, keeps FUA writes to a qcow2 image.
+func (m *Mover) canFlushWrites(g *guest.Guest) bool {
+	machine := g.State().Machine()
+	return !m.hardware.LacksFlushFilter() && (machine == nil || !machine.LacksFlushFilter())
+}
+
+// qcow2Disks returns the SATA disks in qcow2 format, if this node owns the guest. A template never runs.
+func qcow2Disks(g *guest.Guest) (disks []specs.Disk) {
 	spec := g.Spec()
 	if !spec.DropsFUA() || spec.Template || !g.IsOwner() || g.State().Removed() {
 		return nil
 	}
 
 	for _, d := range spec.Disks {
-		if d.LosesFUAIn(g.DiskFile(d).Format) {
+		if d.NeedsFlushesIn(g.DiskFile(d).Format) {
 			disks = append(disks, d)
 		}
 	}
@@ -86,20 +92,23 @@ func (c *Converter) ConvertDue(ctx context.Context) {
 	}
 
 	for _, g := range slices.Concat(running, stopped) {
-		for _, d := range unsafeDisks(g) {
+		for _, d := range qcow2Disks(g) {
 			path := g.DiskFile(d).Path
 			last := c.failureOf(path)
-			if ctx.Err() == nil && isDueForConversion(g, d) && time.Since(last.at) >= last.delay {
+			if ctx.Err() == nil && c.isDue(g, d) && time.Since(last.at) >= last.delay {
 				c.recordOutcome(path, c.convert(ctx, g, d))
 			}
 		}
 	}
 }
 
-func isDueForConversion(g *guest.Guest, d specs.Disk) bool {
+func (c *Converter) isDue(g *guest.Guest, d specs.Disk) bool {
 	now, file := g.State(), g.DiskFile(d)
 	isStreaming := now.Record().InstantRestore != nil
-	return d.LosesFUAIn(file.Format) && file.Path != d.Path && !isStreaming && mayMoveInBackground(now)
+	if d.Format != specs.FormatQcow2 && c.mover.canFlushWrites(g) { // the user has moved the disk to that format
+		return false
+	}
+	return d.NeedsFlushesIn(file.Format) && file.Path != d.Path && !isStreaming && mayMoveInBackground(now)
 }
 
 func (c *Converter) failureOf(path string) conversionFailure {
@@ -125,7 +134,7 @@ func (c *Converter) convert(ctx context.Context, g *guest.Guest, d specs.Disk) e
 	err := g.Do(ctx, guest.Command{Kind: operation.ConvertDisk}, func(ctx context.Context, _ *guest.Operation) error {
 		machine := g.State().Machine()
 		err := c.relocate(ctx, g, d.Name)
-		if ctx.Err() != nil || g.State().Machine() != machine || !isDueForConversion(g, d) {
+		if ctx.Err() != nil || g.State().Machine() != machine || !c.isDue(g, d) {
 			return nil
 		}
 		return err
@@ -138,9 +147,9 @@ func (c *Converter) convert(ctx context.Context, g *guest.Guest, d specs.Disk) e
 
 func (c *Converter) relocate(ctx context.Context, g *guest.Guest, diskName string) error {
 	// The disk may have changed before the operation was admitted.
-	disks := unsafeDisks(g)
+	disks := qcow2Disks(g)
 	i := slices.IndexFunc(disks, func(d specs.Disk) bool { return d.Name == diskName })
-	if i < 0 || !isDueForConversion(g, disks[i]) {
+	if i < 0 || !c.isDue(g, disks[i]) {
 		return nil
 	}
 

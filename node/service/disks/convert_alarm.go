@@ -10,7 +10,8 @@ import (
 	"vmctl/node/guest"
 )
 
-// alarmQcow2OnSATA is raised while a guest runs with a SATA disk in qcow2 format, or has one that does not become raw by itself.
+// alarmQcow2OnSATA is raised if a guest's QEMU cannot flush a SATA disk in qcow2 format after each write: while the guest runs,
+// or if the disk does not become raw by itself.
 const alarmQcow2OnSATA = "qcow2-on-sata"
 
 // unsafeImage is what decides the advice about a SATA disk in qcow2 format.
@@ -37,8 +38,13 @@ func (c *Converter) UpdateAlarms() {
 }
 
 func (c *Converter) alarmText(g *guest.Guest) string {
+	disks := qcow2Disks(g)
+	if len(disks) == 0 || c.mover.canFlushWrites(g) {
+		return ""
+	}
+
 	var texts []string
-	for _, d := range unsafeDisks(g) {
+	for _, d := range disks {
 		path := g.DiskFile(d).Path
 		image := unsafeImage{
 			guest: g.Name(), disk: d.Name, destination: c.destinationOf(path),

@@ -19,8 +19,10 @@ import (
 const qcow2Alarm = "qcow2-on-sata"
 
 // newGuestWithQcow2 returns an agent whose stopped guest web has its data in a qcow2 image on the given bus.
+// Its QEMU cannot flush that image after each write.
 func newGuestWithQcow2(t *testing.T, bus string) *agenttest.Agent {
 	n := agenttest.New(t)
+	n.UseRHELsBlockDrivers()
 	n.MustCreateWithData("web")
 	options := api.DiskMoveOptions{Directory: api.DefaultDirectory, Format: specs.FormatQcow2}
 	_, err := n.Client.MoveDisk(t.Context(), "web", "disk0", options, agenttest.IgnoreProgress)
@@ -132,7 +134,7 @@ func TestOnlyTheUserReplacesTheirOwnFile(t *testing.T) {
 	n.Must(err)
 }
 
-func TestNoMoveLeavesASATADiskInQcow2(t *testing.T) {
+func TestNoMoveLeavesASATADiskInQcow2OnRHEL(t *testing.T) {
 	n := newGuestWithQcow2(t, specs.BusSATA)
 	options := api.DiskMoveOptions{Directory: api.DefaultDirectory}
 	_, err := n.Client.MoveDisk(t.Context(), "web", "disk0", options, agenttest.IgnoreProgress)
@@ -142,4 +144,45 @@ func TestNoMoveLeavesASATADiskInQcow2(t *testing.T) {
 	options.Format = specs.FormatQcow2
 	_, err = n.Client.MoveDisk(t.Context(), "web", "disk0", options, agenttest.IgnoreProgress)
 	n.WantRefusal(err, api.Usage, "can lose commits")
+}
+
+func TestStartOnRHELIsRefusedUntilTheDiskIsRaw(t *testing.T) {
+	for name, hasSnapshot := range map[string]bool{"plain": false, "with an internal snapshot": true} {
+		t.Run(name, func(t *testing.T) {
+			n := newGuestWithQcow2(t, specs.BusSATA)
+			if hasSnapshot {
+				n.Must(exec.Command("qemu-img", "snapshot", "-c", "before", n.WantData("web")).Run())
+			}
+
+			_, err := n.Power.Act(t.Context(), "web", api.Start, api.LifecycleOptions{Force: true})
+			n.WantRefusal(err, api.Unsafe, "can lose commits")
+
+			followAdvice(n, api.AsError(err).Hint)
+			wantFormat(n, "web", specs.FormatRaw)
+		})
+	}
+}
+
+func TestFlushedQcow2IsKeptOnlyIfTheUserHasMovedItThere(t *testing.T) {
+	n := agenttest.New(t)
+	n.MustCreateWithData("web")
+	updateRecord(n, func(r *records.Guest) {
+		r.Spec.Disks = slices.Clone(r.Spec.Disks)
+		r.Spec.Disks[0].Bus = specs.BusSATA
+	})
+	options := api.DiskMoveOptions{Directory: api.DefaultDirectory, Format: specs.FormatQcow2}
+	_, err := n.Client.MoveDisk(t.Context(), "web", "disk0", options, agenttest.IgnoreProgress)
+	n.Must(err)
+
+	if alarm := convert(n); alarm != "" {
+		t.Error(alarm)
+	}
+	wantFormat(n, "web", specs.FormatQcow2)
+
+	updateRecord(n, func(r *records.Guest) { // as after an instant restore
+		r.Spec.Disks = slices.Clone(r.Spec.Disks)
+		r.Spec.Disks[0].Format = specs.FormatQcow2
+	})
+	convert(n)
+	wantFormat(n, "web", specs.FormatRaw)
 }

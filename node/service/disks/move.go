@@ -174,8 +174,8 @@ func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
 			return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: the disks of pool %s have the format raw", diskName, spec.Name, options.Pool)
 		}
 	}
-	if diskSpec.LosesFUAIn(format) {
-		return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: a power cut can lose commits to a SATA disk in qcow2 format", diskName, spec.Name).
+	if diskSpec.NeedsFlushesIn(format) && !m.canFlushWrites(g) {
+		return status, relocation, api.Errorf(api.Usage, "move disk %s of %s: its QEMU can lose commits to a SATA disk in qcow2 format", diskName, spec.Name).
 			WithHint("Omit --format. A raw file is sparse too.")
 	}
 	if diskSpec.DropsFUA() {

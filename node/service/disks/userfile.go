@@ -112,9 +112,9 @@ func (m *Mover) copyBack(ctx context.Context, g *guest.Guest, now state.State) e
 			fmt.Sprintf("disk %s of %s stays in %s; the device %s is outdated", diskSpec.Name, g.Name(), g.DiskFile(diskSpec).Path, diskSpec.Path))
 		return g.UpdateLocalState(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(diskSpec.Name) })
 	}
-	if diskSpec.LosesFUAIn(diskSpec.Format) {
+	if diskSpec.NeedsFlushesIn(diskSpec.Format) && !m.canFlushWrites(g) {
 		m.Journal.Record(events.Warning, "disk-displaced", g.Name(), fmt.Sprintf(
-			"disk %s of %s stays in %s, because a power cut can lose commits to a SATA disk in qcow2 format; %s is outdated",
+			"disk %s of %s stays in %s, because its QEMU can lose commits to a SATA disk in qcow2 format; %s is outdated",
 			diskSpec.Name, g.Name(), g.DiskFile(diskSpec).Path, diskSpec.Path))
 		return g.UpdateLocalState(func(p *records.LocalState) { p.ForgetUserSuppliedDiskFile(diskSpec.Name) })
 	}

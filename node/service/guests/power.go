@@ -56,9 +56,14 @@ func (p *Power) StartGuestWithin(ctx context.Context, g *guest.Guest, alreadyMea
 		return err
 	}
 	err := p.orderStart(ctx, g, func() (err error) {
-		if !alreadyMeantToRun { // a guest that is meant to run is already counted in the memory check
-			_, err = p.capacity.AdmitHere("start", g.Spec(), false)
+		if alreadyMeantToRun { // it has been admitted before
+			return nil
 		}
+		err = p.capacity.AdmitSATADisks(g)
+		if err != nil {
+			return err
+		}
+		_, err = p.capacity.AdmitHere("start", g.Spec(), false)
 		return err
 	})
 	if err != nil {
@@ -166,6 +171,12 @@ func (p *Power) start(ctx context.Context, g *guest.Guest, op *guest.Operation, 
 		return nil, err
 	}
 	wanted := g.ShouldRun()
+	if !wanted && !g.IsRunning() {
+		err = p.capacity.AdmitSATADisks(g)
+		if err != nil {
+			return nil, err
+		}
+	}
 	err = p.orderStart(ctx, g, func() (err error) {
 		if warnings, err = p.capacity.AdmitForFailover("start", g.Spec(), force); err != nil {
 			return err

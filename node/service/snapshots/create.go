@@ -274,7 +274,7 @@ func (c *Cloner) startFromMemory(ctx context.Context, g *guest.Guest, op *guest.
 // The disks are qcow2 overlays that read unwritten blocks from the NBD socket vm.Layout.InstantRestoreNBDSocket.
 // The caller must serve each disk's exports there. The guest is unprotected until all blocks
 // have been streamed. With sameIdentity, the guest keeps the snapshot's UUID and MAC addresses, as
-// in RecreateDeletedGuest.
+// in RecreateDeletedGuest. If overlays would lose the guest's commits on this host, the disks are copied after all.
 func (c *Cloner) CreateForInstantRestore(ctx context.Context, op *guest.Creation, snap snapshot.Snapshot, store *snapshot.Store,
 	sameIdentity, skipAdmission bool,
 ) (v api.VM, err error) {
@@ -317,6 +317,25 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, op *guest.Creation
 	if op.Params.Resume != nil {
 		spec.Attachments = snap.Spec.Attachments
 	}
+
+	if spec.DropsFUA() && c.capacity.LacksFlushFilter() {
+		op.InstantRestore.Disks = nil // nothing is left to stream
+		write := c.diskWriter(storedSnapshot{Snapshot: snap, store: store}, spec, new(api.SnapshotProgress), func(api.SnapshotProgress) {})
+		v, err = c.creator.CreateGuestFromExactSpec(ctx, spec, skipAdmission, write)
+		v.Warnings = append(v.Warnings, "the disks were copied before the start, because this host's QEMU can lose commits to a SATA disk that is being streamed")
+	} else {
+		v, err = c.createWithOverlays(ctx, spec, skipAdmission)
+	}
+
+	v.Warnings = append(v.Warnings, unfiltered...)
+	if sameIdentity {
+		v.Warnings = append(v.Warnings, userFileWarnings(snap.Spec)...)
+	}
+	return v, err
+}
+
+// createWithOverlays creates a guest whose disks are empty qcow2 overlays of its instant restore's exports.
+func (c *Cloner) createWithOverlays(ctx context.Context, spec specs.Spec, skipAdmission bool) (api.VM, error) {
 	var preallocated []string
 	for i, d := range spec.Disks {
 		if d.Preallocate {
@@ -324,7 +343,7 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, op *guest.Creation
 		}
 		spec.Disks[i].Format, spec.Disks[i].Preallocate = specs.FormatQcow2, false
 	}
-	v, err = c.creator.CreateGuestFromExactSpec(ctx, spec, skipAdmission, func(ctx context.Context, l vm.Layout) error {
+	v, err := c.creator.CreateGuestFromExactSpec(ctx, spec, skipAdmission, func(ctx context.Context, l vm.Layout) error {
 		for _, d := range spec.Disks {
 			path := l.DiskFile(d, false).Path
 			if err := c.qemuImg.SetNBDBacking(ctx, path, l.InstantRestoreNBDSocket(), d.Name); err != nil {
@@ -333,10 +352,6 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, op *guest.Creation
 		}
 		return nil
 	})
-	v.Warnings = append(v.Warnings, unfiltered...)
-	if sameIdentity {
-		v.Warnings = append(v.Warnings, userFileWarnings(snap.Spec)...)
-	}
 	for _, name := range preallocated {
 		v.Warnings = append(v.Warnings, fmt.Sprintf("disk %s is no longer preallocated", name))
 	}
