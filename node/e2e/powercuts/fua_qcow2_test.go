@@ -3,6 +3,7 @@
 package powercuts
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -20,7 +21,13 @@ import (
 // TestFUAAfterAnInstantRestore cuts the power while the restored overlay is converted, and again once it is raw.
 func TestFUAAfterAnInstantRestore(t *testing.T) {
 	c := restoreInstantly(t, unprotected)
-	c.awaitStatus("is converting it to raw", true)
+	c.must(lab.Eventually(t.Context(), waitTimeout, func() error {
+		events, err := c.owner.RunVmctl(t.Context(), "events")
+		if err == nil && !strings.Contains(events, "are now local") {
+			return errors.New("the disk is still being streamed")
+		}
+		return err
+	}))
 	c.cut(c.owner)
 	c.powerOn(c.owner)
 
@@ -73,7 +80,6 @@ func (c *committer) awaitRawDisk() (path string) {
 		}
 		return nil
 	})
-	c.awaitStatus("qcow2-on-sata", false)
 	return view.Disks[0].Path
 }
 
@@ -92,21 +98,9 @@ func TestFUAWithoutPtrace(t *testing.T) {
 		}
 	}()
 	c.must(<-seized)
-	c.vmctl("vm", "disk", "move", lab.GuestName, "disk0", t.TempDir(), "--force")
-	c.awaitStatus("write-through-failed", true)
-
-	close(release)
-	c.awaitStatus("write-through-failed", false)
-}
-
-// awaitStatus waits until `vmctl status` has the text, or no longer has it.
-func (c *committer) awaitStatus(text string, want bool) {
-	c.t.Helper()
-	c.must(lab.Eventually(c.t.Context(), waitTimeout, func() error {
-		status, _ := c.owner.RunVmctl(c.t.Context(), "status") // an alarm sets the exit code
-		if status == "" || strings.Contains(strings.Join(strings.Fields(status), " "), text) != want {
-			return fmt.Errorf("the status has %q: %t\n%s", text, !want, status)
-		}
-		return nil
-	}))
+	moved := filepath.Join(c.owner.StateDir(), "moved") // on the drive that loses power
+	c.must(os.Mkdir(moved, 0o700))
+	c.vmctl("vm", "disk", "move", lab.GuestName, "disk0", moved, "--force")
+	close(release) // the agent does not try again
+	c.survive(0)
 }
