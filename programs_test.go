@@ -33,6 +33,7 @@ var programStarters = map[string][]string{
 	"vm/host/quirks.go":                   {"QEMU, for its version and the options of its TPM"},
 	"vm/kmod/kmod.go":                     {"modprobe", "systemctl"},
 	"vm/ptrace/check.go":                  {"cat, to try ptrace on it"},
+	"vm/ptrace/replace_amd64.go":          {"the tracer that replaces a descriptor"},
 	"vm/sandbox/pid_namespace.go":         {"the first process of a tool's PID namespace"},
 	"vm/sandbox/tool.go":                  {"every tool that parses an image"},
 	"vm/scratch/process.go":               {"the server of the scratch files"},

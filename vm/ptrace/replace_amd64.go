@@ -2,7 +2,12 @@ package ptrace
 
 import (
 	"errors"
-	"runtime"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"strings"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -11,41 +16,65 @@ import (
 // stopTimeout is how long ReplaceFD waits for the main thread to stop.
 const stopTimeout = 3 * time.Second
 
-// ReplaceFD atomically makes the descriptor fd of a process refer to the same open file as its descriptor replacement.
-// It leaves a process alone whose main thread hangs.
-func ReplaceFD(pid, fd, replacement int) error {
-	return replaceFD(pid, fd, replacement, time.After(stopTimeout))
+// tracerName is the name under which this program carries out one replacement.
+const tracerName = "vmctl-ptrace"
+
+var errCallerDied = errors.New("the process that asked for the replacement has died")
+
+// replacement is the tracer's order.
+type replacement struct {
+	caller, pid, fd, with int
+	timeout               time.Duration
 }
 
-func replaceFD(pid, fd, replacement int, timeout <-chan time.Time) error {
-	return onTracingThread(func() error {
-		t, err := attach(pid, timeout)
-		if err != nil {
-			return err
-		}
-
-		_, err = t.Syscall(unix.SYS_DUP3, uint64(replacement), uint64(fd), unix.O_CLOEXEC)
-		return errors.Join(err, t.Detach())
-	})
+// ReplaceFD atomically makes the descriptor fd of a process refer to the same open file as its descriptor with.
+// It leaves a process alone whose main thread hangs. The tracer is a process of its own, so the caller may die at any time.
+func ReplaceFD(pid, fd, with int) error {
+	return replacement{os.Getpid(), pid, fd, with, stopTimeout}.runInTracer()
 }
 
-// onTracingThread runs trace on a thread that ends if trace may have left it attached. Until that thread
-// ends, a process that has hung would stop for good, and one that has died would stay hidden from its parent.
-func onTracingThread(trace func() error) error {
-	result := make(chan error)
-	go func() {
-		runtime.LockOSThread()
-		if unix.Gettid() == unix.Getpid() { // Go never ends the main thread, so keep it occupied
-			defer runtime.UnlockOSThread()
-			result <- onTracingThread(trace)
-			return
-		}
+func (r replacement) runInTracer() error {
+	order := fmt.Sprint(r.caller, r.pid, r.fd, r.with, int64(r.timeout))
+	tracer := &exec.Cmd{Path: "/proc/self/exe", Args: []string{tracerName, order}} // an upgrade may have replaced the file
+	tracer.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 
-		err := trace()
-		if err == nil || errors.Is(err, unix.EPERM) {
-			runtime.UnlockOSThread()
-		}
-		result <- err
-	}()
-	return <-result
+	output, err := tracer.CombinedOutput()
+	if err != nil && len(output) > 0 {
+		return errors.New(strings.TrimSpace(string(output)))
+	}
+	return err
+}
+
+// The tracer never leaves init, which stays on one thread, as ptrace requires. Its exit detaches it from a process that hangs.
+func init() {
+	if len(os.Args) != 2 || os.Args[0] != tracerName {
+		return
+	}
+	signal.Ignore(unix.SIGTERM, unix.SIGHUP) // systemd sends them to what a dead agent has left
+
+	var r replacement
+	_, err := fmt.Sscan(os.Args[1], &r.caller, &r.pid, &r.fd, &r.with, &r.timeout)
+	if err == nil {
+		err = r.run()
+	}
+	if err != nil {
+		fmt.Println(err)
+		os.Exit(1)
+	}
+	os.Exit(0)
+}
+
+func (r replacement) run() error {
+	t, err := attach(r.pid, time.After(r.timeout))
+	if err != nil {
+		return err
+	}
+
+	// The caller's successor may have had the descriptors closed and their numbers reused.
+	if os.Getppid() != r.caller {
+		return errors.Join(errCallerDied, t.Detach())
+	}
+
+	_, err = t.Syscall(unix.SYS_DUP3, uint64(r.with), uint64(r.fd), unix.O_CLOEXEC)
+	return errors.Join(err, t.Detach())
 }
