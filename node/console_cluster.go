@@ -18,15 +18,6 @@ type consoleCluster struct {
 
 func (c consoleCluster) Self() string { return c.self }
 
-func (c consoleCluster) OlderNode() string {
-	for _, node := range c.peers.Names() {
-		if !c.peers.Info(node).MergesSettings { // which came with the same release
-			return node
-		}
-	}
-	return ""
-}
-
 // Sync also tries the nodes that count as unreachable, because an agent that has just started has heard from none.
 func (c consoleCluster) Sync(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, loginSyncTimeout)

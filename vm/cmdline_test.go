@@ -186,9 +186,6 @@ func TestWithFastIO(t *testing.T) {
 		}
 		pair := knownHost{info: specs.HostInfo{Capabilities: modern, HasPartner: true, PartnerCapabilities: test.peer}}
 		s = s.WithDefaults(Host{}).WithMultiqueueAndVhost(s, pair)
-		if test.want == nil && len(s.FieldsUnknownToLastRelease()) > 0 {
-			t.Errorf("%s: a peer of release 0.2.0 does not support %q", name, s.FieldsUnknownToLastRelease())
-		}
 		line := strings.Join(Cmdline(s, Layout{}, Host{}, StartOptions{}), " ")
 		for _, option := range []string{queues, vhost, "vhost=on"} {
 			if want := strings.Contains(strings.Join(test.want, " "), option); strings.Contains(line, option) != want {
@@ -209,17 +206,13 @@ func TestWithoutVhost(t *testing.T) {
 	}
 }
 
-// TestVhostGuestSwitchesToFT checks that the switch needs no restart, but a peer that can divert
-// frames.
+// TestVhostGuestSwitchesToFT checks that the switch needs no restart.
 func TestVhostGuestSwitchesToFT(t *testing.T) {
 	before := specs.Spec{Name: "db", Queues: 2, Vhost: new(true), NICs: []specs.NIC{{Bridge: "br0"}}}.WithDefaults(Host{})
 	after := before
 	after.Protection = specs.Protection{Level: specs.ProtectFT}.WithDefaults()
 	if err, why := after.ValidateChange(before, Host{}), WhyChangeNeedsRestart(before, after); err != nil || why != "" {
 		t.Errorf("the switch is refused: %v %s", err, why)
-	}
-	if had, has := before.FieldsUnknownToLastRelease(), after.FieldsUnknownToLastRelease(); len(has) != len(had)+1 {
-		t.Errorf("the peer has to know %q before, and %q after", had, has)
 	}
 }
 

@@ -30,10 +30,6 @@ type Host struct {
 	PeerCapabilities specs.QEMUCapabilities
 	// HasPeer is set if the guest has a partner, even if the partner's capabilities are unknown.
 	HasPeer bool
-	// PeerLacksLegacyVirtio is set if another host is not known to support Spec.Virtio.
-	PeerLacksLegacyVirtio bool
-	// PeerLacksGenerationID is set if another host is not known to support Spec.GenerationID.
-	PeerLacksGenerationID bool
 	// OtherCapabilities holds those of the remaining hosts of a cluster, which a default CPU model must suit too.
 	OtherCapabilities []specs.QEMUCapabilities
 
@@ -122,7 +118,7 @@ func (h Host) Info() specs.HostInfo {
 	return specs.HostInfo{
 		Accel: h.Accel, CPUs: h.CPUs, Memory: h.Memory, Capabilities: h.capabilities(),
 		HasPartner: h.HasPeer, PartnerCapabilities: h.PeerCapabilities,
-		OtherCapabilities: h.OtherCapabilities, LacksLegacyVirtio: h.PeerLacksLegacyVirtio, LacksGenerationID: h.PeerLacksGenerationID,
+		OtherCapabilities: h.OtherCapabilities,
 	}
 }
 

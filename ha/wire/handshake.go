@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// Version is the wire version of this build. MinVersion is the oldest version that it supports:
-// that of release 0.3.0. It must not rise, because a shared witness serves every release in the field.
+// Version is the version of this build's frames and handshake, and MinVersion the oldest that it supports. They say nothing
+// of what the other end can do; see Hello.Protocol.
 const (
 	Version    = 2
 	MinVersion = 2
@@ -37,8 +37,9 @@ type Hello struct {
 	Node       string `msgpack:"node"`
 	Purpose    string `msgpack:"purpose"`
 	Guest      string `msgpack:"guest,omitempty"`
-	// Lineage is nil from vmctl 0.3.0 and earlier.
-	Lineage *Lineage `msgpack:"lineage,omitempty"`
+	// Protocol is the number that says what the sender can do.
+	Protocol int      `msgpack:"protocol,omitempty"`
+	Lineage  *Lineage `msgpack:"lineage,omitempty"`
 	// Installation is not sent. The server takes it from the sender's certificate.
 	Installation uint64 `msgpack:"-"`
 }
@@ -55,7 +56,7 @@ type Lineage struct {
 
 // Progress keeps the lineages of a connection's two ends current after the handshake.
 type Progress interface {
-	// Own returns the local pulse, or 0 if the other end runs vmctl 0.3.0.
+	// Own returns the local pulse.
 	Own() uint64
 	// Note is called before each message, with the other end's latest pulse or 0. It fails if one of the ends must not vote any more.
 	Note(pulse uint64) error
@@ -69,9 +70,10 @@ type Run struct {
 
 // HelloReply is the response to an accepted Hello.
 type HelloReply struct {
-	Version int      `msgpack:"version"`
-	Node    string   `msgpack:"node"`
-	Lineage *Lineage `msgpack:"lineage,omitempty"`
+	Version  int      `msgpack:"version"`
+	Node     string   `msgpack:"node"`
+	Protocol int      `msgpack:"protocol,omitempty"`
+	Lineage  *Lineage `msgpack:"lineage,omitempty"`
 }
 
 // RefusedError is the response to a rejected Hello. Code is one of the HTTP API's error codes, so

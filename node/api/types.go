@@ -1,8 +1,6 @@
 package api
 
-import (
-	"vmctl/vm/specs"
-)
+import "vmctl/vm/specs"
 
 // Values of VM.State in addition to QEMU's run states.
 const (
@@ -114,8 +112,6 @@ type Redundancy struct {
 	LacksPrerequisite bool          `json:"lacks_prerequisite,omitempty"`
 	Paths             []NetworkPath `json:"paths,omitempty"`         // from the owner to the partner
 	NoEvacuation      string        `json:"no_evacuation,omitempty"` // why the guest would not migrate if it lost an uplink
-	// ThirdVoteOlder is set if the third vote runs release 0.3.0, which gives no vote for a stopped guest.
-	ThirdVoteOlder bool `json:"third_vote_older,omitempty"`
 	// ImageDamage says why the owner cannot use an image of the stopped guest.
 	ImageDamage string `json:"image_damage,omitempty"`
 }
@@ -251,7 +247,7 @@ type Replica struct {
 	RemainingSeconds float64          `json:"remaining_seconds,omitempty"`
 	Trial            *QEMUCompatCheck `json:"trial,omitempty"` // whether the partner's QEMU can load the guest's checkpoints, as reported by the owner
 	// Standby is the state of the QEMU process that waits on the replica's node to resume the
-	// guest. It is empty if unknown, as when that node runs an older release.
+	// guest. It is empty if unknown.
 	Standby       string               `json:"standby,omitempty"`
 	StandbyReason string               `json:"standby_reason,omitempty"` // why there is no standby
 	Resync        *Resync              `json:"resync,omitempty"`         // disk resync
@@ -266,9 +262,6 @@ type Replica struct {
 	NoThirdVote string `json:"no_third_vote,omitempty"`
 	// Bootable is set while a new replica has all disk writes, but not the guest's memory yet. A failover would boot the guest.
 	Bootable bool `json:"bootable,omitempty"`
-	// IgnoresFlushes is set if the replica's node runs release 0.3.0 or earlier. A power cut of owner and partner can then
-	// cost the replica any writes of the last second.
-	IgnoresFlushes bool `json:"ignores_flushes,omitempty"`
 	// Seed is set while the disks are copied to the node that is to hold the replica next.
 	Seed *ReplicaSeed `json:"seed,omitempty"`
 

@@ -67,13 +67,13 @@ func (p *Peers) askDirectory(ctx context.Context, node string, request directory
 	return answer, err
 }
 
-// NotKnownToBeCurrent returns the other nodes that are unreachable, or run vmctl 0.3.0 or earlier.
-func (p *Peers) NotKnownToBeCurrent(ctx context.Context) []string {
-	current := AskAll(p.Reachable(), func(node string) (string, error) {
+// NotAnswering asks all other nodes, and returns those that do not answer.
+func (p *Peers) NotAnswering(ctx context.Context) []string {
+	answering := AskAll(p.Reachable(), func(node string) (string, error) {
 		_, err := p.askDirectory(ctx, node, directoryMessage{})
 		return node, err
 	})
-	return slices.DeleteFunc(p.Names(), func(node string) bool { return slices.Contains(current, node) })
+	return slices.DeleteFunc(p.Names(), func(node string) bool { return slices.Contains(answering, node) })
 }
 
 // ShareToken has this node and all reachable ones agree on whether a join token exists and was used.

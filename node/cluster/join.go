@@ -15,6 +15,7 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/lease"
 	"vmctl/node/model"
+	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/node/transport/keyring"
@@ -52,15 +53,15 @@ func (m *Members) NewJoinToken() (tokenText string, expiresAt time.Time, _ error
 type joinExtra struct {
 	Members   []Member  `msgpack:"members"`
 	Witnesses []Witness `msgpack:"witnesses"`
-	Joins     uint64    `msgpack:"joins,omitempty"` // the cluster's count of joins, including this one; 0 from an earlier release
-	// Mode is the cluster's tiebreaker (witness, fence, bias or none), or empty from an earlier
-	// release. It does not configure the joining node, which learns the tiebreaker from the peer's
+	Joins     uint64    `msgpack:"joins,omitempty"` // the cluster's count of joins, including this one
+	// Mode is the cluster's tiebreaker (witness, fence, bias or none).
+	// It does not configure the joining node, which learns the tiebreaker from the peer's
 	// heartbeats. The join command only waits until the node has learned this value.
 	Mode ha.TiebreakerMode `msgpack:"mode,omitempty"`
 	// Roster is set by a cluster that has grown. Sponsor is the member that admits the node.
 	Roster  *records.Roster `msgpack:"roster,omitempty"`
 	Sponsor string          `msgpack:"sponsor,omitempty"`
-	Keys    keyring.Keyring `msgpack:"keys"` // empty from vmctl 0.3.0
+	Keys    keyring.Keyring `msgpack:"keys"`
 }
 
 // AdmitJoiningNode handles a join request. The token is consumed and the node is durably recorded
@@ -260,7 +261,8 @@ func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText st
 		return Admission{}, model.Errorf(model.Usage, "%v", err)
 	}
 	request := transport.JoinRequest{
-		Node: m.self, Addr: addr, Paths: m.ownPaths(), Seats: true, TakesNames: true, PinsKeys: true, GuestNames: nameHashes(guestNames),
+		Node: m.self, Addr: addr, Paths: m.ownPaths(), GuestNames: nameHashes(guestNames),
+		Protocol: protocol.Current, JoinFlags: protocol.OwnJoinFlags,
 	}
 	id, extraBytes, err := transport.JoinCluster(ctx, m.network, memberAddr, token, request)
 	if err != nil {
@@ -275,11 +277,6 @@ func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText st
 	for i := range extra.Members {
 		if extra.Members[i].Name != m.self {
 			extra.Members[i].Addr = preferDialedAddr(extra.Members[i].Addr, memberAddr)
-		}
-	}
-	if !extra.Roster.IsActive() {
-		if id, err = id.Numbered(extra.Joins); err != nil {
-			return Admission{}, err
 		}
 	}
 	record = MembershipRecord{

@@ -45,11 +45,8 @@ func DiscardOwnSettings(tx *store.Tx) (discarded []string, err error) {
 	return discarded, errors.Join(err, failure, records.ForgetWriterID(tx), records.ClusterConfig.DeleteIfExists(tx, store.SingletonKey))
 }
 
-// ExpectNewcomer notes that this node has admitted another, with which it has no settings in common.
-func (x *RecordSyncer) ExpectNewcomer(node string) error {
-	x.mu.Lock()
-	x.peer(node).settings = map[string]records.Setting{}
-	x.mu.Unlock()
+// ExpectNewcomer notes that this node has admitted another.
+func (x *RecordSyncer) ExpectNewcomer() error {
 	if len(x.members.Peers()) > 1 {
 		return nil
 	}

@@ -116,7 +116,7 @@ func (m *Members) ReplaceAuthority() error {
 	})
 }
 
-// mergeKeys stores what a node has sent on conn. theirs is nil from vmctl 0.3.0.
+// mergeKeys stores what a node has sent on conn.
 func (m *Members) mergeKeys(conn *wire.Conn, node string, theirs *keyring.Keyring) error {
 	return m.changeKeys(func(k *keyring.Keyring) error {
 		if err := checkNotShutOut(m.identity, conn, node); err != nil {
@@ -124,11 +124,7 @@ func (m *Members) mergeKeys(conn *wire.Conn, node string, theirs *keyring.Keyrin
 		}
 		if theirs != nil {
 			*k = k.Merge(*theirs)
-			return nil
 		}
-		pin := transport.PinOf(conn.PeerCertificates()[0])
-		pin.Legacy = true
-		k.Pins = k.Pins.With(node, pin)
 		return nil
 	})
 }
@@ -168,9 +164,6 @@ func (m *Members) SendPins(ctx context.Context, witnessID string) error {
 		return transport.ErrNoCluster
 	}
 	conn, err := m.DialThirdVote(ctx, witnessID, transport.PurposePins, "")
-	if transport.IsUnknownPurpose(err) {
-		return errors.Join(err, m.setReceipt(witnessID, WitnessReceipt{}))
-	}
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"vmctl/ha/seat"
 	"vmctl/node/lease"
 	"vmctl/node/model"
+	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/node/throttle"
@@ -45,6 +46,7 @@ type Members struct {
 	observed     pathTable
 	presence     *Presence
 	gate         *lineage.Gate
+	protocols    knownProtocols
 	refusals     sync.Map    // the last refusal by node
 	witnessAddrs sync.Map    // witnessAddr by ID
 	isVouchedFor atomic.Bool // a witness has admitted this run
@@ -70,8 +72,9 @@ func NewMembers(db *store.DB, network transport.Network, presence *Presence, adv
 	m := &Members{
 		db: db, network: network, self: presence.self, paths: advertised, presence: presence,
 		dialFailed: map[string]bool{}, changed: make(chan struct{}), refused: make(chan struct{}, 1),
+		protocols: knownProtocols{inHandshake: map[string]protocol.Number{}, inSync: map[string]protocol.Number{}},
 	}
-	m.gate = lineage.New(db, lineage.Options{IsPresent: presence.IsPresent, OnRefusal: m.noteRefusal})
+	m.gate = lineage.New(db, lineage.Options{IsPresent: presence.IsPresent, OnRefusal: m.noteRefusal, OnProtocol: m.protocols.noteHandshake})
 	if len(advertised) > 0 {
 		m.addr = advertised[0].Addr
 	}

@@ -3,15 +3,12 @@ package cluster
 import (
 	"errors"
 	"net"
-	"path/filepath"
 	"testing"
 
 	"vmctl/ha"
 	"vmctl/ha/wire"
 	"vmctl/node/model"
-	"vmctl/node/records"
 	"vmctl/node/transport"
-	"vmctl/store"
 )
 
 // TestWildcardPeerChangesAddress checks that a peer that listens on a wildcard address is followed
@@ -94,30 +91,5 @@ func TestDialRefusesUnknownNode(t *testing.T) {
 			t.Fatal(err)
 		}
 		check("after leaving "+peer, "")
-	}
-}
-
-// TestReusedNameBarsADowngrade checks that release 0.3.0, which would drop the roster's installations, does not open the database.
-func TestReusedNameBarsADowngrade(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "db")
-	for version, installations := range []map[string]uint64{nil, {"b": 2}} {
-		db, err := store.Open(path, store.Options{Schema: records.Schema, Features: records.Features})
-		if err != nil {
-			t.Fatal(err)
-		}
-		m := NewMembers(db, transport.TCP{}, NewPresence("a"), transport.Path{Addr: "127.0.0.1:7440"})
-		if err = m.Load(); version == 0 {
-			err = errors.Join(err, m.CreateCluster("shop"))
-		}
-		roster := &records.Roster{Version: uint64(version + 1), Members: []records.RosterMember{{Name: "a"}, {Name: "b"}}, Installations: installations}
-		if err = errors.Join(err, m.AdoptRoster(roster), db.Close()); err != nil {
-			t.Fatal(err)
-		}
-		if db, err = store.Open(path, store.Options{Schema: records.Schema, Features: []string{records.FeatureSeats}}); err == nil {
-			db.Close()
-		}
-		if (err == nil) != (installations == nil) {
-			t.Errorf("with the installations %v, release 0.3.0 gets the error %v", installations, err)
-		}
 	}
 }

@@ -36,7 +36,7 @@ func (x *RecordSyncer) MergeFromPeer(node string, theirs SyncMessage) error {
 		x.monitor.SetAdminState(theirs.State)
 		x.monitor.setDivergedDisks(node, theirs.Diverged)
 	}
-	updated, err := x.storeNewer(node, theirs)
+	updated, err := x.storeNewer(theirs)
 	if err != nil {
 		return err
 	}
@@ -56,27 +56,20 @@ func (x *RecordSyncer) MergeFromPeer(node string, theirs SyncMessage) error {
 	case !theirs.Brief:
 		peer.versions = theirs.versions()
 	}
-	if peer.settings = nil; !x.members.IsGrown() {
-		peer.settings = ours.userSettings
-	}
 	peer.info, peer.digests, peer.infoSeq = theirs.Node, theirs.Digest != 0, peer.infoSeq+1
 	return nil
 }
 
 // storeNewer stores the newer records of a message in one transaction, and returns the guest records among them.
-func (x *RecordSyncer) storeNewer(node string, theirs SyncMessage) (guests map[string]records.Guest, err error) {
-	x.mu.Lock()
-	shared := x.peer(node).settings
-	x.mu.Unlock()
+func (x *RecordSyncer) storeNewer(theirs SyncMessage) (guests map[string]records.Guest, err error) {
 	hasCatalog := !theirs.Brief && (theirs.Digest != 0 || !x.members.IsGrown()) // another node that is joining sends no digest
 	var leftOut []string
 	var hasJoined bool
 	err = x.db.UpdateIfChanged(func(tx *store.Tx) (err error) {
-		guests, err = mergeTable(tx, records.Guests, theirs.Guests, func(received, stored records.Guest, isKnown bool) (records.Guest, bool) {
-			return withDroppedSettings(received, stored, node, theirs.Node), isKnown || !received.Removed
-		})
+		guests, err = mergeTable(tx, records.Guests, theirs.Guests, func(unknown records.Guest) bool { return unknown.Removed })
 		if err == nil && isJoining(tx) {
-			if shared, hasJoined = nil, hasCatalog; hasCatalog {
+			hasJoined = hasCatalog
+			if hasCatalog {
 				leftOut, err = adoptCatalog(tx, x.writer(), theirs.Backups)
 			}
 			theirs.Backups = nil
@@ -84,7 +77,7 @@ func (x *RecordSyncer) storeNewer(node string, theirs SyncMessage) (guests map[s
 		if err != nil {
 			return err
 		}
-		return mergeSettings(tx, node, theirs, shared)
+		return mergeSettings(tx, theirs)
 	})
 	if err == nil && hasJoined {
 		if x.TriggerSync(); len(leftOut) > 0 {
@@ -95,18 +88,18 @@ func (x *RecordSyncer) storeNewer(node string, theirs SyncMessage) (guests map[s
 	return guests, err
 }
 
-// mergeTable stores the received records that are new or newer, and returns them. If adjust is not nil, it may
-// amend or reject each of them first.
+// mergeTable stores the received records that are new or newer, and returns them. If isUnwanted is not nil, it may
+// reject the new ones.
 func mergeTable[T interface{ NewerThan(T) bool }](tx *store.Tx, table store.Table[T], received map[string]T,
-	adjust func(received, stored T, isKnown bool) (_ T, accept bool),
+	isUnwanted func(T) bool,
 ) (map[string]T, error) {
 	merged := map[string]T{}
 	for key, record := range received {
 		row, err := table.Get(tx, key)
 		isKnown := err == nil
 		accept := !isKnown || record.NewerThan(row.Value)
-		if accept && adjust != nil {
-			record, accept = adjust(record, row.Value, isKnown)
+		if !isKnown && isUnwanted != nil {
+			accept = !isUnwanted(record)
 		}
 		if !accept {
 			continue
@@ -163,20 +156,4 @@ func (x *RecordSyncer) pruneTombstones() error {
 		}
 		return nil
 	})
-}
-
-// withDroppedSettings returns the newer record that a node has sent, with the fast failover setting of the
-// stored one if that node owns the guest and does not know the setting. It has then dropped the setting
-// unawares.
-func withDroppedSettings(received, stored records.Guest, sender string, info NodeInfo) records.Guest {
-	isOwner := received.Placement == nil || received.Placement.Owner == sender
-	if info.AnswersProbes || !isOwner || !stored.Spec.Protection.FastFailover {
-		return received
-	}
-	received.Spec.Protection.FastFailover = true
-	if received.Migration != nil {
-		migration := *received.Migration
-		migration.Protection.FastFailover, received.Migration = true, &migration
-	}
-	return received
 }

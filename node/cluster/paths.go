@@ -197,6 +197,11 @@ func (m *Members) dial(ctx context.Context, node, purpose, guest string, opts wi
 	case !isMember || id == nil || node == m.self:
 		return nil, model.Errorf(model.Unreachable, "this node has no peer")
 	}
+	err = m.checkProtocol(node, purpose)
+	if err != nil {
+		return nil, err
+	}
+
 	var refused *wire.RefusedError
 	err = errHeartbeatOnly(node)
 	for _, addr := range dialOrder(m.peerPaths(node), bulk) {

@@ -13,8 +13,6 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/lease"
 	"vmctl/node/records"
-	"vmctl/vm"
-	"vmctl/vm/specs"
 )
 
 // Peers is the view of the other nodes that the rest of the agent has, whether they are a pair or more. It is
@@ -128,16 +126,6 @@ func (p *Peers) Claim(uuid string) (placement records.Placement, ok bool) {
 // SupportsFencing reports whether a fence device can be used. It switches off one fixed node, so only a pair can.
 func (p *Peers) SupportsFencing() bool { return !p.Members.IsGrown() }
 
-// LackingNewGuestDefaults returns a node that is not known to support the defaults of new guests, or "". Every release
-// that can be in a grown cluster supports them.
-func (p *Peers) LackingNewGuestDefaults() string {
-	peer, paired := p.Members.Peer()
-	if paired && p.Info(peer.Name).CheckSupportsSpec(vm.WithNewGuestDefaults(specs.Spec{})) != nil {
-		return peer.Name
-	}
-	return ""
-}
-
 // IsReachable reports whether a message has recently arrived from the named node.
 func (p *Peers) IsReachable(node string) bool { return p.core.IsReachable(node) }
 
@@ -241,12 +229,7 @@ func (p *Peers) AnswersProbes(node string) bool { return p.Members.AnswersProbes
 // KernelProber returns a prober of a node's kernel.
 func (p *Peers) KernelProber(node string, onSilence func(time.Duration)) KernelProber {
 	return KernelProber{
-		Addrs: func() []netip.AddrPort {
-			if !p.Info(node).AnswersProbes { // an older agent would log each probe
-				return nil
-			}
-			return p.Members.probeAddrs(node)
-		},
+		Addrs:       func() []netip.AddrPort { return p.Members.probeAddrs(node) },
 		OnSilence:   onSilence,
 		OnAnswering: func(answers bool) { p.Members.setAnswersProbes(node, answers) },
 	}

@@ -22,10 +22,9 @@ type MembershipRecord struct {
 	// Roster is nil unless the cluster has ever grown beyond a pair. While it is active, it decides who is in Members.
 	Roster *records.Roster `msgpack:"roster,omitempty"`
 	// ReachedAt is the address at which another node last reached this one. A DHCP server may give it to that node next.
-	ReachedAt string `msgpack:"reached_at,omitempty"`
-	// Keys is dropped by vmctl 0.3.0, and then comes back from the other nodes.
-	Keys     keyring.Keyring           `msgpack:"keys"`
-	Receipts map[string]WitnessReceipt `msgpack:"receipts,omitempty"` // by the witness's ID
+	ReachedAt string                    `msgpack:"reached_at,omitempty"`
+	Keys      keyring.Keyring           `msgpack:"keys"`
+	Receipts  map[string]WitnessReceipt `msgpack:"receipts,omitempty"` // by the witness's ID
 	// IsRefusedByWitness keeps a boot from undoing Members.SetRefusedByWitness.
 	IsRefusedByWitness bool `msgpack:"refused_by_witness,omitempty"`
 	// ReportedBars are the bars that came with the refusal of this host.

@@ -3,12 +3,8 @@ package cluster
 import (
 	"context"
 	"errors"
-	"fmt"
-	"slices"
-	"strings"
 	"time"
 
-	"vmctl/node/events"
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/store"
@@ -30,9 +26,6 @@ func (p *Peers) Settings() (map[string]records.Setting, error) {
 // at once, and a concurrent change becomes a conflict.
 func (p *Peers) ChangeSetting(key string, change records.SettingChange) (err error) {
 	ctx, x := context.Background(), p.Syncer // a change is short, and completes even if its client has left
-	if err := p.checkOlderNodesAnswer(ctx); err != nil {
-		return err
-	}
 	if !p.Members.IsGrown() || x.isJoining() {
 		p.SyncAllWithin(ctx, shareTimeout)
 	}
@@ -44,50 +37,17 @@ func (p *Peers) ChangeSetting(key string, change records.SettingChange) (err err
 	if err != nil {
 		return err
 	}
-	if missed := p.missedOlderNodes(ctx); missed != "" {
-		x.monitor.journal.Record(events.Warning, "setting-replaced", "", fmt.Sprintf("the change of %s has not reached node %s, which runs vmctl 0.3.0. "+
-			"If the setting is changed there too before it arrives, one of the changes replaces the other", key, missed))
-	}
 	if len(p.SyncAllWithin(ctx, shareTimeout)) < len(p.Names()) { // the user's next command may go to another node
 		p.TriggerSync()
 	}
 	return nil
 }
 
-// checkOlderNodesAnswer refuses a change that could meet one of release 0.3.0. That release keeps the later of two changes, and
-// discards the other before any node could report it.
-func (p *Peers) checkOlderNodesAnswer(ctx context.Context) error {
-	if missed := p.missedOlderNodes(ctx); missed != "" {
-		return model.Errorf(model.Unreachable, "node %s does not answer, and may run vmctl 0.3.0, which cannot merge this change with its own", missed).
-			WithHint("Run the command when it answers. If its host is lost, first run `vmctl cluster remove %s --confirm-off`.", missed)
-	}
-	return nil
-}
-
-// missedOlderNodes syncs with the nodes that are not known to merge settings, and names those with which that has failed.
-func (p *Peers) missedOlderNodes(ctx context.Context) string {
-	clusterID, _, _ := p.Cluster()
-	older := slices.DeleteFunc(p.Names(), func(node string) bool {
-		if p.Members.gate.IsAwaited(clusterID, node) {
-			return true
-		}
-		if info, received := p.KnownInfo(node); received {
-			return info.MergesSettings
-		}
-		return p.Members.gate.HasShownLineage(clusterID, node) // which survives a restart of this agent
-	})
-	ctx, cancel := context.WithTimeout(ctx, partnerSyncTimeout)
-	defer cancel()
-	// An agent that has just been upgraded has heard from no node yet, so unreachable nodes are tried too.
-	synced := AskAll(older, func(node string) (string, error) { return node, p.SyncWith(ctx, node) })
-	return strings.Join(slices.DeleteFunc(older, func(node string) bool { return slices.Contains(synced, node) }), " and ")
-}
-
 // CheckSettingsWritable returns the error with which ChangeSetting would refuse any change. It is for commands that have
 // other effects first.
 func (p *Peers) CheckSettingsWritable(ctx context.Context) error {
-	if err := p.checkOlderNodesAnswer(ctx); err != nil || !p.Members.IsGrown() {
-		return err
+	if !p.Members.IsGrown() {
+		return nil
 	}
 	writable := errors.New("writable")
 	err := p.Syncer.local.CommitSetting(ctx, records.KindCluster, func(records.Setting) (records.Setting, error) { return records.Setting{}, writable })
@@ -141,36 +101,22 @@ func mergeSetting(tx *store.Tx, key string, received records.Setting) error {
 	return nil
 }
 
-// mergeSettings stores the settings and the backup catalog of a node's message. shared holds the user settings that both nodes
-// had at their last sync, or is nil.
-func mergeSettings(tx *store.Tx, node string, theirs SyncMessage, shared map[string]records.Setting) error {
-	merge := func(key string, received records.Setting) error {
-		if received.History == nil && shared != nil && records.IsUserSetting(key) {
-			// Release 0.3.0 sends no history, but a setting that both nodes have changed since their last sync was changed apart.
-			stored, _ := records.GetSetting(tx, key)
-			base := shared[key].Changed
-			if received.Changed.After(base) && stored.Changed.After(base) && !received.Changed.Equal(stored.Changed) &&
-				!records.SameValue(received.Value, stored.Value) {
-				author := records.Author{Node: node, Writer: records.NewWriterID()}
-				return records.PutSetting(tx, key, stored.Contested(author, received.Value, received.Changed.Add(time.Second)))
-			}
-		}
-		return mergeSetting(tx, key, received)
-	}
+// mergeSettings stores the settings and the backup catalog of a node's message.
+func mergeSettings(tx *store.Tx, theirs SyncMessage) error {
 	for key, received := range theirs.Settings {
-		if err := merge(key, received); err != nil {
+		if err := mergeSetting(tx, key, received); err != nil {
 			return err
 		}
 	}
 	results := map[string]records.BackupCatalogEntry{}
 	for key, received := range theirs.Backups {
 		if records.IsBackupSetting(key) {
-			if err := merge(key, received.AsSetting()); err != nil {
+			if err := mergeSetting(tx, key, received.AsSetting()); err != nil {
 				return err
 			}
 		}
 		if received.History == nil {
-			results[key] = received // also completes a target from which an older release has dropped fields
+			results[key] = received
 		}
 	}
 	_, err := mergeTable(tx, records.Backups, results, nil)

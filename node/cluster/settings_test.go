@@ -1,12 +1,10 @@
 package cluster
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"vmctl/ha"
 	"vmctl/node/records"
@@ -121,23 +119,4 @@ func TestFormerMemberBringsNoRemovedTargetBack(t *testing.T) {
 	b.sync(a)
 	a.wantSettings("")
 	b.wantSettings("")
-}
-
-// TestPeerOfTheReleaseChangesApart sends what release 0.3.0 sends, from a host whose clock is ahead.
-func TestPeerOfTheReleaseChangesApart(t *testing.T) {
-	a, stamp := newSyncNode(t, "a"), time.Now().AddDate(5, 0, 0)
-	receive := func(version int) {
-		entry := records.BackupCatalogEntry{Changed: stamp.AddDate(0, 0, version), Target: &records.BackupTarget{URL: fmt.Sprint("dir:/", version)}}
-		a.must(a.MergeFromPeer("b", SyncMessage{Backups: map[string]records.BackupCatalogEntry{"place/nas": entry}}))
-	}
-	a.set("place/nas", target("nas", "dir:/a"))
-	a.must(a.ExpectNewcomer("b"))
-	receive(1)
-	receive(1)
-	a.wantSettings("place/nas=dir:/a|dir:/1")
-	receive(2)
-	a.wantSettings("place/nas=dir:/2")
-	a.set("place/nas", target("nas", "dir:/a"))
-	receive(3)
-	a.wantSettings("place/nas=dir:/a|dir:/3")
 }

@@ -101,7 +101,7 @@ func newSharedRecords(guests map[string]*store.Row[records.Guest], settings map[
 	return s
 }
 
-// stamps identifies a version of a setting. Without a conflict it does so as release 0.3.0 does, so that their digests match.
+// stamps identifies a version of a setting.
 func stamps(changed time.Time, history *records.History) []uint64 {
 	list := []uint64{uint64(changed.UnixNano())}
 	if history != nil && len(history.Heads) > 1 {

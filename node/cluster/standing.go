@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -36,13 +37,6 @@ func (m *Members) IsTrusted() bool { return m.gate.Standing() == lineage.Trusted
 
 // IsTrusted reports whether this node may run guests, fence its peer, and use backup targets and virtual IPs.
 func (p *Peers) IsTrusted() bool { return p.Members.IsTrusted() && !p.Members.IsShutOut() }
-
-// IsVoterCurrent reports whether a third vote is known to run a later release than 0.3.0.
-func (p *Peers) IsVoterCurrent(id ha.NodeID) bool {
-	clusterID, _, _ := p.Cluster()
-	voter, _ := vote.Voter(id)
-	return p.Members.gate.HasShownLineage(clusterID, voter)
-}
 
 // CountVote makes a transaction that stores a vote tell this state directory from its older copies.
 func (p *Peers) CountVote(tx *store.Tx) error { return p.Members.gate.CountVote(tx, "") }
@@ -242,5 +236,5 @@ func (a memberAuthorizer) authorizeMember(hello wire.Hello, chain []*x509.Certif
 	if former, ok := errors.AsType[*transport.FormerKeyError](err); ok && !(former.IsSameHost && a.members.presence.IsPresent(hello.Node)) {
 		a.members.noteRefusal(hello.Node, lineage.Standing(former.Code()))
 	}
-	return err
+	return cmp.Or(err, a.members.checkProtocol(hello.Node, hello.Purpose))
 }

@@ -1,10 +1,6 @@
 package cluster
 
 import (
-	"errors"
-	"fmt"
-	"reflect"
-	"slices"
 	"time"
 
 	"vmctl/ha/scheduler"
@@ -21,21 +17,19 @@ import (
 type SyncMessage struct {
 	Guests    map[string]records.Guest              `msgpack:"guests"`
 	Witnesses []Witness                             `msgpack:"witnesses"`
-	Node      NodeInfo                              `msgpack:"node"`  // empty if sent by an earlier release
-	State     NodeAdminState                        `msgpack:"state"` // the sender's maintenance and shutdown state; empty if sent by an earlier release
+	Node      NodeInfo                              `msgpack:"node"`
+	State     NodeAdminState                        `msgpack:"state"` // the sender's maintenance and shutdown state
 	Diverged  map[string][]records.DivergedDisks    `msgpack:"kept"`  // disk copies that the sender set aside after failovers, by guest
 	Backups   map[string]records.BackupCatalogEntry `msgpack:"backups,omitempty"`
 	Settings  map[string]records.Setting            `msgpack:"settings,omitempty"`
 	// Versions lists the version of every guest record that the sender has. Guests then holds only
-	// the records that the receiver lacks. An earlier release omits Versions and sends all records
-	// in Guests.
+	// the records that the receiver lacks.
 	Versions map[string]records.GuestRecordVersion `msgpack:"versions,omitempty"`
 	// More is set if the receiver is missing more records than fit into one message.
 	More bool `msgpack:"more,omitempty"`
 	// Roster is nil if the cluster has never grown.
-	Roster *records.Roster `msgpack:"roster,omitempty"`
-	// Keys is nil from vmctl 0.3.0.
-	Keys *keyring.Keyring `msgpack:"keys,omitempty"`
+	Roster *records.Roster  `msgpack:"roster,omitempty"`
+	Keys   *keyring.Keyring `msgpack:"keys,omitempty"`
 	// Digest summarizes the sender's records, settings and backup records. Only a grown cluster uses it.
 	Digest uint64 `msgpack:"digest,omitempty"`
 	// Brief is set if Versions, Settings and Backups are left out, in the expectation that the digests
@@ -48,11 +42,7 @@ func (k SyncMessage) versions() map[string]records.GuestRecordVersion {
 	if k.Versions != nil {
 		return k.Versions
 	}
-	versions := make(map[string]records.GuestRecordVersion, len(k.Guests))
-	for id, record := range k.Guests {
-		versions[id] = records.VersionOf(record)
-	}
-	return versions
+	return map[string]records.GuestRecordVersion{} // nil would mean that they are unknown
 }
 
 // needsRecord reports whether a node needs version v of a guest's record, given the versions that
@@ -73,49 +63,32 @@ func (k SyncMessage) hasUnsent(peerVersions map[string]records.GuestRecordVersio
 	return false
 }
 
-// NodeInfo is what a node advertises about itself. Older agents advertise nothing, in which case
-// Memory is 0.
+// NodeInfo is what a node advertises about itself. It is zero until the node has answered.
 type NodeInfo struct {
-	CPUs                int                    `msgpack:"cpus"`
-	Memory              int64                  `msgpack:"memory"`          // bytes available to guests
-	TmpfsBytes          int64                  `msgpack:"files,omitempty"` // size of the tmpfs that holds guest memory
-	Maintenance         bool                   `msgpack:"maintenance"`
-	Addr                string                 `msgpack:"addr,omitempty"`      // address at which the others can reach the node
-	FreeDiskBytes       int64                  `msgpack:"room,omitempty"`      // free, unreserved bytes for guest disks
-	OvercommittedBytes  int64                  `msgpack:"short,omitempty"`     // bytes reserved for incoming guests beyond the free space
-	GrowsReplicas       bool                   `msgpack:"grows,omitempty"`     // the node can enlarge a replica's disks
-	HasLedgers          bool                   `msgpack:"ledgers,omitempty"`   // the node keeps resync metadata (package ledger) for each replica
-	FinalizesMigrations bool                   `msgpack:"moves,omitempty"`     // the node restores a guest's configured protection level after a migration
-	StoresSnapshots     bool                   `msgpack:"snapshots,omitempty"` // the node stores copies of other nodes' snapshots
-	BuffersOutput       bool                   `msgpack:"holds,omitempty"`     // the node supports the output buffering of protection level ft
-	SupportsS3Options   bool                   `msgpack:"buckets,omitempty"`   // the node supports session tokens and custom CAs for S3 backup targets
-	ListsGuestsLocally  bool                   `msgpack:"lists,omitempty"`     // the node answers another's request for its guests without calling back
-	SpecFields          []string               `msgpack:"words,omitempty"`     // the newer spec fields that the node supports; see specs.SpecFieldsSinceRelease
-	QEMU                specs.QEMUCapabilities `msgpack:"qemu,omitempty"`      // what the node's QEMU offers to guests
-	Alarm               string                 `msgpack:"alarm"`               // text of an active alarm that blocks automatic migration to the node
-	Running             []string               `msgpack:"running"`             // UUIDs of the guests running on the node
+	Protocol protocol.Number `msgpack:"protocol,omitempty"`
+	protocol.NodeFlags
+
+	CPUs               int                    `msgpack:"cpus"`
+	Memory             int64                  `msgpack:"memory"`          // bytes available to guests
+	TmpfsBytes         int64                  `msgpack:"files,omitempty"` // size of the tmpfs that holds guest memory
+	Maintenance        bool                   `msgpack:"maintenance"`
+	Addr               string                 `msgpack:"addr,omitempty"`  // address at which the others can reach the node
+	FreeDiskBytes      int64                  `msgpack:"room,omitempty"`  // free, unreserved bytes for guest disks
+	OvercommittedBytes int64                  `msgpack:"short,omitempty"` // bytes reserved for incoming guests beyond the free space
+	QEMU               specs.QEMUCapabilities `msgpack:"qemu,omitempty"`  // what the node's QEMU offers to guests
+	Alarm              string                 `msgpack:"alarm"`           // text of an active alarm that blocks automatic migration to the node
+	Running            []string               `msgpack:"running"`         // UUIDs of the guests running on the node
 	// Paths lists all of the node's addresses if it has several. Addr is then the first of them.
 	Paths []transport.Path `msgpack:"paths,omitempty"`
 	// Uplinks holds the state of each of the node's bridges whose uplink is down, or has been lately.
-	// It is meaningful only if WatchesUplinks is set.
+	// It is meaningful only if WatchesUplinks is set, which follows the first sample.
 	Uplinks        scheduler.Uplinks `msgpack:"uplinks,omitempty"`
 	WatchesUplinks bool              `msgpack:"watches_uplinks,omitempty"`
-	// Pools lists the node's storage pools. It is empty for an older agent. ReplicaPools has an entry
+	// Pools lists the node's storage pools. ReplicaPools has an entry
 	// for each guest of which the node has a replica, by UUID. The entry gives the pool of each disk that
 	// is not at its default path.
 	Pools        pool.Statuses                `msgpack:"pools,omitempty"`
 	ReplicaPools map[string]map[string]string `msgpack:"replica_pools,omitempty"`
-	// ChecksReplicas is set if the node serves records.PurposeReplicaCheck.
-	ChecksReplicas bool `msgpack:"checks_replicas,omitempty"`
-	// KeepsWrites is set if the node never resumes a round of a migration in a failover, and deletes the disks of
-	// a guest that it has owned only if the guest's record has a records.Takeover with all their writes.
-	KeepsWrites bool `msgpack:"keeps_writes,omitempty"`
-	// KeepsPendingChanges is set if the node knows records.Guest.Pending.
-	KeepsPendingChanges bool `msgpack:"keeps_pending,omitempty"`
-	// TakesOverInDrills is set if the node knows ha.Heartbeat.Withholds.
-	TakesOverInDrills bool `msgpack:"drills,omitempty"`
-	// AnswersProbes is set if the node knows of fast failover, and a KernelProber does not disturb its agent.
-	AnswersProbes bool `msgpack:"answers_probes,omitempty"`
 	// Standbys holds, for each guest of which the node has a replica, the state of the QEMU process
 	// that waits to resume the guest. The key is the guest's UUID.
 	Standbys map[string]records.StandbyStatus `msgpack:"standbys,omitempty"`
@@ -139,21 +112,16 @@ type NodeInfo struct {
 
 	// RunningReplicated lists the replicated guests that the node runs,
 	// and WaitingReplicated those whose start the other site has not confirmed.
-	ReplicatesToSites bool     `msgpack:"replicates_to_sites,omitempty"`
 	RunningReplicated []string `msgpack:"running_replicated,omitempty"`
 	WaitingReplicated []string `msgpack:"waiting_replicated,omitempty"`
 	// SiteProtocols holds the protocol of each second site that has answered the node.
 	SiteProtocols map[string]protocol.Number `msgpack:"site_protocols,omitempty"`
-	// MergesSettings is set if the node keeps the history of settings, and records its changes of the tiebreaker and the timing as settings.
-	MergesSettings bool `msgpack:"merges_settings,omitempty"`
 	// ConfigGeneration is the Gen of the pair's ha.ClusterConfig on the node, or 0 if it is unknown.
 	ConfigGeneration uint64 `msgpack:"config_generation,omitempty"`
 
-	// Seats is set if the node can be a member of a grown cluster. GrowBlocker says why its pair cannot grow.
-	Seats       bool   `msgpack:"seats,omitempty"`
-	GrowBlocker string `msgpack:"grow_blocker,omitempty"`
-	// Labels is empty in a pair if the node runs release 0.3.0.
-	Labels map[string]string `msgpack:"labels,omitempty"`
+	// GrowBlocker says why the node's pair cannot grow.
+	GrowBlocker string            `msgpack:"grow_blocker,omitempty"`
+	Labels      map[string]string `msgpack:"labels,omitempty"`
 	// The remaining fields are set only in a grown cluster.
 	Bridges []string `msgpack:"bridges,omitempty"`
 	Load    float64  `msgpack:"load,omitempty"`  // the busy fraction of the CPUs
@@ -171,21 +139,9 @@ type FailoverObstacles struct {
 	CannotStore bool     `msgpack:"cannot_store,omitempty"`
 }
 
-// CheckSupportsSpec returns an error if spec uses a field that the node's vmctl release does not
-// know. That node would ignore the field and give the guest different virtual hardware.
+// CheckSupportsSpec fails if the node is known to ignore a setting of a guest.
 func (i NodeInfo) CheckSupportsSpec(spec specs.Spec) error {
-	for _, field := range spec.FieldsUnknownToLastRelease() {
-		if field == specs.FieldLocked { // a lock must not cost a guest its replica or its recovery
-			continue
-		}
-		if reflect.ValueOf(i).IsZero() {
-			return errors.New("the guest's partner has not said yet what it supports")
-		}
-		if !slices.Contains(i.SpecFields, field) {
-			return fmt.Errorf("the version of vmctl on the guest's partner does not know %s: upgrade vmctl there", field)
-		}
-	}
-	return nil
+	return i.Protocol.CheckSpec("the guest's partner", spec)
 }
 
 // ConsoleInfo describes a node's web console and its certificate.

@@ -76,7 +76,6 @@ type peerSync struct {
 	info     NodeInfo                              // its latest advertised info
 	infoSeq  uint64                                // counts the updates of info
 	versions map[string]records.GuestRecordVersion // its record versions at the last sync; replaced, never modified
-	settings map[string]records.Setting            // the user settings after the last sync of a pair, or nil
 	digests  bool                                  // it accepts brief messages
 	kick     chan struct{}                         // capacity 1; requests a sync
 }
@@ -196,6 +195,9 @@ func (x *RecordSyncer) round(ctx context.Context, node string, brief bool) (done
 	if err := transport.Call(conn, ours, &theirs); err != nil {
 		return false, err
 	}
+	if err := x.members.admitMessage(node, &theirs); err != nil {
+		return false, err
+	}
 	if err := x.members.mergeKeys(conn, node, theirs.Keys); err != nil {
 		return false, err
 	}
@@ -224,6 +226,9 @@ func (x *RecordSyncer) conclude(node string, ours, theirs SyncMessage) (done boo
 func (x *RecordSyncer) ServeSync(_ context.Context, conn *wire.Conn, hello wire.Hello) {
 	var theirs SyncMessage
 	err := transport.ServeCall(conn, &theirs, func() (any, error) {
+		if err := x.members.admitMessage(hello.Node, &theirs); err != nil {
+			return nil, err
+		}
 		if err := x.members.mergeKeys(conn, hello.Node, theirs.Keys); err != nil {
 			return nil, err
 		}

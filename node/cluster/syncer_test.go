@@ -7,19 +7,18 @@ import (
 	"log/slog"
 	"maps"
 	"path/filepath"
-	"slices"
 	"testing"
 	"time"
 
 	"vmctl/ha/wire"
 	"vmctl/node/events/eventstest"
 	"vmctl/node/lease"
+	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/node/transport"
 	"vmctl/store"
 	"vmctl/store/seedtest"
 	"vmctl/vm/boottime"
-	"vmctl/vm/specs"
 )
 
 // TestNoMergeAfterLeaving checks that a sync in progress cannot bring the peer's guests back after
@@ -46,7 +45,7 @@ func TestNoMergeAfterLeaving(t *testing.T) {
 // mergedGuests implements Local. It holds the guest records that a syncer has passed on.
 type mergedGuests map[string]records.Guest
 
-func (mergedGuests) Info() NodeInfo                                     { return NodeInfo{} }
+func (mergedGuests) Info() NodeInfo                                     { return NodeInfo{Protocol: protocol.Current} }
 func (mergedGuests) DivergedDisks() map[string][]records.DivergedDisks  { return nil }
 func (m mergedGuests) MergeGuestRecord(id string, record records.Guest) { m[id] = record }
 func (mergedGuests) AdoptRoster(*records.Roster) error {
@@ -171,24 +170,21 @@ func TestMergeTable(t *testing.T) {
 		return records.Setting{Changed: time.Unix(seconds, 0), Value: []byte(value)}
 	}
 	type settings = map[string]records.Setting
-	amendOrReject := func(received, stored records.Setting, isKnown bool) (records.Setting, bool) {
-		received.Value = slices.Concat(stored.Value, received.Value)
-		return received, isKnown
-	}
+	isUnwanted := func(records.Setting) bool { return true }
 	for _, step := range []struct {
 		name                   string
 		received               settings
-		adjust                 func(received, stored records.Setting, isKnown bool) (records.Setting, bool)
+		isUnwanted             func(records.Setting) bool
 		wantMerged, wantStored string
 	}{
 		{"new", settings{"x": at(2, "a"), "y": at(2, "b")}, nil, "map[x:a y:b]", "map[x:a y:b]"},
 		{"older or as old", settings{"x": at(1, "c"), "y": at(2, "d")}, nil, "map[]", "map[x:a y:b]"},
 		{"newer", settings{"x": at(3, "e")}, nil, "map[x:e]", "map[x:e y:b]"},
-		{"adjusted", settings{"x": at(4, "f"), "y": at(1, "g"), "z": at(4, "h")}, amendOrReject, "map[x:ef]", "map[x:ef y:b]"},
+		{"new, but unwanted", settings{"x": at(4, "f"), "y": at(1, "g"), "z": at(4, "h")}, isUnwanted, "map[x:f]", "map[x:f y:b]"},
 	} {
 		merged, stored := map[string]string{}, map[string]string{}
 		err := db.Update(func(tx *store.Tx) error {
-			newer, err := mergeTable(tx, records.SharedSettings, step.received, step.adjust)
+			newer, err := mergeTable(tx, records.SharedSettings, step.received, step.isUnwanted)
 			for key, setting := range newer {
 				merged[key] = string(setting.Value)
 			}
@@ -227,36 +223,6 @@ func TestNewerBackupRecordWins(t *testing.T) {
 		}
 		if got := ours.Backups["place/nas"]; got.Removed != (step.want == "") || !got.Removed && got.Target.URL != step.want {
 			t.Errorf("after merging %+v: got %+v, want %s", step.received, got, step.want)
-		}
-	}
-}
-
-// TestFastFailoverSettingSurvivesOlderOwner checks that only a node that knows the setting can turn it off.
-func TestFastFailoverSettingSurvivesOlderOwner(t *testing.T) {
-	for name, tc := range map[string]struct {
-		owner        string
-		knowsSetting bool
-		want         bool
-	}{
-		"an older owner drops it":             {"b", false, true},
-		"the user turns it off":               {"b", true, false},
-		"an older node relays that it is off": {"c", false, false},
-	} {
-		a := newGrownSyncNode(t, "a")
-		var merged records.Guest
-		receive := func(r records.Guest, info NodeInfo) {
-			a.must(a.MergeFromPeer("b", SyncMessage{Guests: map[string]records.Guest{"g": r}, Node: info}))
-			merged = a.merged["g"]
-		}
-		with := records.Guest{Epoch: 1, Spec: specs.Spec{Protection: specs.Protection{FastFailover: true}}}
-		receive(records.Guest{Epoch: 1}, NodeInfo{})
-		if receive(with, NodeInfo{AnswersProbes: true}); !merged.Spec.Protection.FastFailover {
-			t.Errorf("%s: the copy of an older node supersedes the complete record", name)
-		}
-		migrating := records.Guest{Epoch: 2, Migration: &records.Migration{}, Placement: &records.Placement{Owner: tc.owner}}
-		receive(migrating, NodeInfo{AnswersProbes: tc.knowsSetting})
-		if merged.Epoch != 2 || merged.Spec.Protection.FastFailover != tc.want || merged.OwnProtection().FastFailover != tc.want {
-			t.Errorf("%s: epoch %d has %+v, and %+v after its migration", name, merged.Epoch, merged.Spec.Protection, merged.OwnProtection())
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"vmctl/node/cluster"
+	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/vm/specs"
 )
@@ -24,7 +25,7 @@ func (sta *Starter) withdrawUDPOffloads() error {
 	}
 
 	for _, node := range sta.peers.Names() {
-		if sta.peers.Info(node).CheckSupportsSpec(specs.Spec{NoUDPOffloads: true}) != nil {
+		if sta.peers.Info(node).Protocol < protocol.NeededBy(specs.Spec{NoUDPOffloads: true}) { // for a silent node, a later boot decides
 			return nil
 		}
 	}

@@ -247,24 +247,15 @@ func (p *StartPlanner) observePeer(node string) scheduler.PeerNodeStateReport {
 		p.staleInfoSeq[node] = seq
 	}
 	if seq > p.staleInfoSeq[node] {
-		peer.Running = p.runningOnPeer(info)
+		peer.Running = runningOnPeer(info)
 	}
 	return peer
 }
 
-// runningOnPeer returns the guests that run on another node. An older agent does not report them, so
-// the guests that should run there are assumed to be running.
-func (p *StartPlanner) runningOnPeer(info cluster.NodeInfo) (list []ha.GuestID) {
+// runningOnPeer returns the guests that run on another node.
+func runningOnPeer(info cluster.NodeInfo) (list []ha.GuestID) {
 	for _, id := range info.Running {
 		list = append(list, ha.GuestID(id))
-	}
-	if info.Memory != 0 {
-		return list
-	}
-	for _, g := range p.guests.List() {
-		if !g.IsOwner() && g.ShouldRun() {
-			list = append(list, ha.GuestID(g.ID))
-		}
 	}
 	return list
 }

@@ -196,18 +196,6 @@ func TestPlannerIgnoresStalePeerInfo(t *testing.T) {
 	})
 }
 
-// TestPlannerWithOlderPeer checks that a guest does not wait for a report that an older agent never
-// sends.
-func TestPlannerWithOlderPeer(t *testing.T) {
-	withPlanner(t, func(t *testing.T, f *plannerFixture) {
-		f.add("db", "b", specs.Recovery{})
-		web := f.add("web", "a", specs.Recovery{After: []string{"db"}})
-		f.wantStart("the peer reports no running guest", web, "")
-		f.syncFromPeer(cluster.NodeInfo{})
-		f.wantStart("the peer cannot report", web, scheduler.Restart)
-	})
-}
-
 // TestPlannerTellsFailoverFromSwitchover checks that the recovery action applies to a failover but
 // not to a switchover, even if the planner learns of the peer's loss and of the failover at once.
 func TestPlannerTellsFailoverFromSwitchover(t *testing.T) {

@@ -130,7 +130,7 @@ func (so *Switchover) SwitchOverWithProgress(ctx context.Context, onPhase func(m
 // pausedAt. The partner must already have all of the guest's data. onTransferred is called as soon as
 // the partner is the owner, before the local disks are flushed, which may be slow.
 func (so *Switchover) TransferOwnership(ctx context.Context, pausedAt records.SwitchoverPoint, onTransferred func()) error {
-	isMigrated := pausedAt.Sequence != 0 && so.guest.State().Record().BorrowsCheckpoints() // the replica may be marked outdated; see Primary.WithholdsFailover
+	isMigrated := pausedAt.Sequence != 0 && so.guest.State().Record().BorrowsCheckpoints() // the replica has all of it, even if it is marked outdated
 	err := so.requestSwitchover(ctx, isMigrated)
 	if err == nil {
 		onTransferred()

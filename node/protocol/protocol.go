@@ -48,6 +48,17 @@ type setting struct {
 	isUsed func(specs.Spec) bool
 }
 
+// NeededBy returns the oldest protocol that knows all settings of a spec.
+func NeededBy(spec specs.Spec) Number {
+	needed := Oldest
+	for _, s := range newerSettings {
+		if s.isUsed(spec) {
+			needed = max(needed, s.since)
+		}
+	}
+	return needed
+}
+
 // CheckSpec is like Check, and also fails if the peer would ignore a setting of a guest.
 func (n Number) CheckSpec(peer string, spec specs.Spec) error {
 	err := n.Check(peer)

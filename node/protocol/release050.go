@@ -60,21 +60,21 @@ func (*yes) UnmarshalMsgpack([]byte) error { return nil }
 type NodeFlags struct {
 	SpecFields []string `msgpack:"words,omitempty"`
 
-	GrowsReplicas       yes `msgpack:"grows"`
-	HasLedgers          yes `msgpack:"ledgers"`
-	FinalizesMigrations yes `msgpack:"moves"`
-	StoresSnapshots     yes `msgpack:"snapshots"`
-	BuffersOutput       yes `msgpack:"holds"`
-	SupportsS3Options   yes `msgpack:"buckets"`
-	ListsGuestsLocally  yes `msgpack:"lists"`
-	ChecksReplicas      yes `msgpack:"checks_replicas"`
-	KeepsWrites         yes `msgpack:"keeps_writes"`
-	KeepsPendingChanges yes `msgpack:"keeps_pending"`
-	TakesOverInDrills   yes `msgpack:"drills"`
-	AnswersProbes       yes `msgpack:"answers_probes"`
-	ReplicatesToSites   yes `msgpack:"replicates_to_sites"`
-	MergesSettings      yes `msgpack:"merges_settings"`
-	Seats               yes `msgpack:"seats"`
+	GrowsReplicas       yes  `msgpack:"grows"`
+	HasLedgers          yes  `msgpack:"ledgers"`
+	FinalizesMigrations yes  `msgpack:"moves"`
+	StoresSnapshots     yes  `msgpack:"snapshots"`
+	BuffersOutput       yes  `msgpack:"holds"`
+	SupportsS3Options   yes  `msgpack:"buckets"`
+	ListsGuestsLocally  yes  `msgpack:"lists"`
+	ChecksReplicas      yes  `msgpack:"checks_replicas"`
+	KeepsWrites         bool `msgpack:"keeps_writes"`
+	KeepsPendingChanges yes  `msgpack:"keeps_pending"`
+	TakesOverInDrills   yes  `msgpack:"drills"`
+	AnswersProbes       yes  `msgpack:"answers_probes"`
+	ReplicatesToSites   yes  `msgpack:"replicates_to_sites"`
+	MergesSettings      yes  `msgpack:"merges_settings"`
+	Seats               yes  `msgpack:"seats"`
 }
 
 // JoinFlags is part of a request to join a cluster.
@@ -82,6 +82,30 @@ type JoinFlags struct {
 	PinsKeys   bool `msgpack:"pins_keys,omitempty"`
 	Seats      yes  `msgpack:"seats"`
 	TakesNames yes  `msgpack:"takes_names"`
+}
+
+// ReplicaFlags is part of the answer to a request to open a replica.
+type ReplicaFlags struct {
+	RetainsOldData yes `msgpack:"holds"`
+	ReportsHoles   yes `msgpack:"holes"`
+	PassesFlushes  yes `msgpack:"flushes"`
+}
+
+// MirrorFlags is part of the owner's first message on a stream of disk writes.
+type MirrorFlags struct {
+	AnnouncesResyncs yes `msgpack:"Holds"`
+	ForwardsFlushes  yes `msgpack:"Flushes"`
+}
+
+// CheckpointFlags is part of the receiver's first message on a stream of checkpoints.
+type CheckpointFlags struct {
+	AcceptsConnections      yes `msgpack:"listens"`
+	AcceptsConnectionDeltas yes `msgpack:"extends"`
+	AcceptsCompressedState  yes `msgpack:"unpacks"`
+	AcceptsS2               yes `msgpack:"quick"`
+	AcceptsFullPrecopy      yes `msgpack:"drafts"`
+	AcceptsPrecopy          yes `msgpack:"precopy"`
+	AcceptsChangedLines     yes `msgpack:"lines"`
 }
 
 // SiteGreetingFlags is part of the first message to a second site.
@@ -96,7 +120,7 @@ type SiteStatusFlags struct {
 
 // The values that this release sends. The other types of flags need none.
 var (
-	OwnNodeFlags         = NodeFlags{SpecFields: slices.Sorted(maps.Keys(specFields(specs.Spec{})))}
+	OwnNodeFlags         = NodeFlags{KeepsWrites: true, SpecFields: slices.Sorted(maps.Keys(specFields(specs.Spec{})))}
 	OwnJoinFlags         = JoinFlags{PinsKeys: true}
 	OwnSiteGreetingFlags = SiteGreetingFlags{Hardware: []string{"generation_id", "durable"}}
 )

@@ -11,6 +11,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"vmctl/node/operation"
+	"vmctl/node/protocol"
 	"vmctl/vm/cloudinit"
 	"vmctl/vm/specs"
 )
@@ -140,7 +141,7 @@ func (r Guest) NewerThan(other Guest) bool {
 // newerSettings counts the settings in the record that a node on the previous release does not know
 // and would drop: new hardware settings, new load balancing and protection settings, the takeovers and the operations.
 func (r Guest) newerSettings() int {
-	n := len(r.Spec.FieldsUnknownToLastRelease()) + len(r.Spec.Recovery.ApartFrom) + len(r.Takeovers) + len(r.Operations) + len(r.AlteredSeats)
+	n := protocol.CountSettings(r.Spec) + len(r.Spec.Recovery.ApartFrom) + len(r.Takeovers) + len(r.Operations) + len(r.AlteredSeats)
 	n += len(r.BootMTUs)
 	if r.Pending != nil {
 		n++

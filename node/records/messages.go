@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/node/protocol"
 	"vmctl/node/replication/ledger"
 )
 
@@ -38,17 +39,17 @@ type SharedDiskRelease struct {
 // says why not.
 type ReplicaCheckRequest struct {
 	Epoch uint64 `msgpack:"epoch"`
-	// DropsCheckpoint asks instead for the invalidation of a stopped guest's checkpoint. 0.3.0 ignores it, and checks.
+	// DropsCheckpoint asks instead for the invalidation of a stopped guest's checkpoint.
 	DropsCheckpoint bool `msgpack:"drops_checkpoint,omitempty"`
 	// DropsUpTo extends that invalidation to the checkpoints up to this number, which may still be on their way.
 	DropsUpTo uint64 `msgpack:"drops_up_to,omitempty"`
 	// ExpectsSwitchover asks instead for a standby with the guest's present VM generation ID.
 	ExpectsSwitchover bool `msgpack:"expects_switchover,omitempty"`
-	// AwaitsClean delays the answer instead until the replica is marked clean after an offline copy. 0.3.0 ignores it too.
+	// AwaitsClean delays the answer instead until the replica is marked clean after an offline copy.
 	AwaitsClean bool `msgpack:"awaits_clean,omitempty"`
 }
 
-// ReplicaCheckResponse answers a ReplicaCheckRequest. 0.3.0 sends it empty.
+// ReplicaCheckResponse answers a ReplicaCheckRequest.
 type ReplicaCheckResponse struct {
 	// IsBootable confirms that the replica has no checkpoint, and that the secondary boots the guest from it in a failover.
 	// Such a secondary obeys OpenReplicaRequest.InSync.
@@ -75,7 +76,7 @@ type OpenReplicaRequest struct {
 	// when both had identical disks. It is nil unless all of the primary's disks derive from that
 	// state; the secondary may then have writes that the primary lacks.
 	From *SwitchoverPoint `msgpack:"from,omitempty"`
-	// Spec identifies the primary's record of the guest. Older versions do not send it.
+	// Spec identifies the primary's record of the guest.
 	Spec *GuestRecordRevision `msgpack:"spec,omitempty"`
 	// Pools names, by disk, the pool for a replica that the secondary has yet to create. A disk without
 	// an entry goes to the secondary's default pool.
@@ -98,12 +99,11 @@ func (g Guest) IsAtLeastRevision(revision GuestRecordRevision) bool {
 
 // OpenReplicaResponse is the secondary's reply to an OpenReplicaRequest.
 type OpenReplicaResponse struct {
-	Replica        []byte `msgpack:"replica"`           // the replica's identity
-	RetainsOldData bool   `msgpack:"holds,omitempty"`   // the secondary retains its old data during a resync
-	Holes          bool   `msgpack:"holes,omitempty"`   // the secondary reports the holes in its images
-	Flushes        bool   `msgpack:"flushes,omitempty"` // the secondary passes the guest's flushes to its drive
+	protocol.ReplicaFlags
+
+	Replica []byte `msgpack:"replica"` // the replica's identity
 	// Ledger describes which generation of the disks the replica holds, so that a resync can skip
-	// unchanged data. Older versions do not send it.
+	// unchanged data.
 	Ledger *ledger.ReplicaResyncState `msgpack:"ledger,omitempty"`
 }
 
@@ -130,7 +130,7 @@ type MissingBootFiles struct {
 // The partner answers with its QEMUIdentity. The guest's owner then sends the state as a test, unless
 // it has already tested that QEMU with the same virtual hardware.
 type QEMUCompatCheckRequest struct {
-	// Spec identifies the record whose hardware is checked. Older versions do not send it.
+	// Spec identifies the record whose hardware is checked.
 	Spec *GuestRecordRevision `msgpack:"spec,omitempty"`
 }
 

@@ -63,7 +63,7 @@ type addedDiskCopier struct {
 // CopyAddedDisk copies a disk that newSpec adds to the partner, if that keeps the replica in sync. The copy counts until
 // ForgetAddedDisk is called. Without one, the addition outdates the replica.
 func (s *addedDiskCopier) CopyAddedDisk(ctx context.Context, newSpec specs.Spec, d specs.Disk) {
-	if !s.host.Peers.IsReachable(s.partner.ReplicaNode()) || !s.host.Peers.Info(s.partner.ReplicaNode()).KeepsWrites || !s.eligibility.mayKeepInSync(ctx) {
+	if !s.host.Peers.IsReachable(s.partner.ReplicaNode()) || !s.eligibility.mayKeepInSync(ctx) {
 		return
 	}
 	checkUnwritten := s.guest.WatchForWriters(d)

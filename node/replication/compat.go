@@ -11,6 +11,7 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/events"
 	"vmctl/node/model"
+	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/node/transport"
@@ -174,7 +175,11 @@ func (s *compatWatcher) runCompatCheck(ctx context.Context) (verdict records.QEM
 			err = fmt.Errorf("test whether %s can resume the guest: %w", s.guest.DescribePartner(), err)
 		}
 	}()
-	if err := s.host.Peers.Info(s.partner.ReplicaNode()).CheckSupportsSpec(s.guest.Spec()); err != nil {
+	partner := s.host.Peers.Info(s.partner.ReplicaNode())
+	if partner.Protocol == protocol.Unknown && protocol.NeededBy(s.guest.Spec()) > protocol.Oldest { // it might test other hardware
+		return verdict, errors.New("it has not answered yet")
+	}
+	if err := partner.CheckSupportsSpec(s.guest.Spec()); err != nil {
 		return verdict, err
 	}
 	record := s.guest.State().Record()

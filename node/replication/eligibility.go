@@ -62,7 +62,7 @@ func (s *failoverEligibility) mayAdoptInSync(ctx context.Context) bool {
 	if now.Record().OwnProtection().Level == specs.ProtectRestart { // the partner knows that level now, and rolls nothing back
 		s.output.onCheckpointDropped()
 	}
-	return s.host.Peers.Info(s.partner.ReplicaNode()).KeepsWrites && (!now.MustBufferOutput() || s.fallBackToBoot(ctx) == nil)
+	return !now.MustBufferOutput() || s.fallBackToBoot(ctx) == nil
 }
 
 // fallBackToBoot makes a failover boot the guest from the replica's newest writes, until the next checkpoint. No checkpoint
@@ -76,10 +76,6 @@ func (s *failoverEligibility) fallBackToBoot(ctx context.Context) error {
 	}
 	if err := s.partner.syncRecords(ctx); err != nil {
 		return err
-	}
-	errOlderRelease := fmt.Errorf("node %s runs an older release", partner)
-	if !s.host.Peers.Info(partner).KeepsWrites {
-		return errOlderRelease
 	}
 	if err := s.output.ruleOutFastFailover(ctx, epoch); err != nil {
 		return err
@@ -95,7 +91,7 @@ func (s *failoverEligibility) fallBackToBoot(ctx context.Context) error {
 	if answer, err := s.partner.askReplica(ctx, request); err != nil {
 		return err
 	} else if !answer.IsBootable {
-		return errOlderRelease
+		return fmt.Errorf("node %s could not boot the guest from its replica", partner)
 	}
 	s.output.onCheckpointDropped()
 	return nil

@@ -178,19 +178,6 @@ func TestGrowMarksReplicaOutdatedFirst(t *testing.T) {
 	}
 }
 
-// TestGrowReplicaRefusesOlderPeer checks that a peer which does not advertise resize support is not
-// asked. It would treat the request as an ordinary open and reject the larger disks permanently.
-func TestGrowReplicaRefusesOlderPeer(t *testing.T) {
-	s := newTestPrimary(t)
-	if err := s.GrowReplica(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "older version") {
-		t.Errorf("growing the replica on an older peer: got %v, want a refusal", err)
-	}
-	s.test.Peers.Advertised.GrowsReplicas = true
-	if err := s.GrowReplica(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "nobody answers") {
-		t.Errorf("the request was not sent to a peer that supports growing: %v", err)
-	}
-}
-
 const kib = 1 << 10
 
 // newWithReplica returns node a with a replica of node b's guest at epoch 4. The disks d0 and d1

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 
 	"vmctl/node/events"
-	"vmctl/node/records"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 )
@@ -17,7 +16,6 @@ type syncMarker struct {
 	host  *Service
 
 	partner interface {
-		WithholdsFailover(record records.Guest) bool
 		ReplicaNode() string
 	}
 	status interface {
@@ -38,10 +36,8 @@ func (s *syncMarker) beginLink(isInSync bool) { s.keptInSync.Store(isInSync) }
 
 // onSynced is called when a resync has completed. It marks the replica as in sync.
 func (s *syncMarker) onSynced(ctx context.Context) error {
-	if !s.partner.WithholdsFailover(s.guest.State().Record()) {
-		if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
-			return err
-		}
+	if err := s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core); err != nil {
+		return err
 	}
 	s.status.setStopReason("")
 	if s.guest.State().LocalState().PostCopy == nil { // otherwise the guest could not be switched over; see OnMemoryArrived
@@ -66,7 +62,7 @@ func (s *syncMarker) onSynced(ctx context.Context) error {
 // markBootable enables a failover to a replica whose disks are in sync, while the guest's memory is still being copied.
 func (s *syncMarker) markBootable(ctx context.Context) (marked bool, _ error) {
 	now := s.guest.State()
-	if !mayBootBeforeCheckpoint(now) && !s.keptInSync.Load() || s.partner.WithholdsFailover(now.Record()) {
+	if !mayBootBeforeCheckpoint(now) && !s.keptInSync.Load() {
 		return false, nil
 	}
 	if now.ResyncFailure() != "" { // a link that keeps failing would clear and raise the alarms each time
@@ -103,8 +99,4 @@ func (r epochReplica) MarkInSync(ctx context.Context) error { return r.marker.on
 
 func (r epochReplica) MarkBootable(ctx context.Context) (bool, error) {
 	return r.marker.markBootable(ctx)
-}
-
-func (r epochReplica) SkipsRounds() bool {
-	return r.marker.host.Peers.Info(r.marker.partner.ReplicaNode()).KeepsWrites
 }

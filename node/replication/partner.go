@@ -46,10 +46,7 @@ func openStream(ctx context.Context, conn *wire.Conn, request records.OpenReplic
 }
 
 func replicaInfoFrom(answer records.OpenReplicaResponse) mirror.ReplicaInfo {
-	return mirror.ReplicaInfo{
-		Replica: answer.Replica, SupportsHold: answer.RetainsOldData,
-		SupportsHoles: answer.Holes, SupportsFlush: answer.Flushes, Ledger: answer.Ledger,
-	}
+	return mirror.ReplicaInfo{Replica: answer.Replica, Ledger: answer.Ledger}
 }
 
 // syncRecords synchronizes the guest records with the partner. It fails if the partner does not support
@@ -140,9 +137,6 @@ func (s *partnerClient) CheckReplicaWorks(ctx context.Context) error {
 	if !s.host.Peers.IsReachable(s.ReplicaNode()) {
 		return fmt.Errorf("%s is unreachable", s.guest.DescribePartner())
 	}
-	if !s.host.Peers.Info(s.ReplicaNode()).ChecksReplicas {
-		return nil
-	}
 	err := s.callReplicaCheck(ctx, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch()})
 	if err != nil && s.guest.Spec().HasSharedDisks() {
 		return fmt.Errorf("node %s cannot use its disks: %w", s.ReplicaNode(), err)
@@ -157,9 +151,6 @@ func (s *partnerClient) CheckReplicaWorks(ctx context.Context) error {
 // lost power, it could not vouch for all writes, and this node would keep its disks as diverged. That is all that a
 // failure here risks.
 func (s *partnerClient) awaitCleanReplica(ctx context.Context) (ok bool) {
-	if !s.host.Peers.Info(s.ReplicaNode()).ChecksReplicas {
-		return true
-	}
 	err := s.callReplicaCheck(ctx, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch(), AwaitsClean: true})
 	if err != nil {
 		s.guest.Log.Info("the partner has not confirmed that its replica is marked clean", "reason", err)
@@ -207,9 +198,6 @@ func (s *partnerClient) setReplicaDisks(ctx context.Context, sizes []records.Dis
 
 // GrowReplica asks the partner to enlarge the replica's disks to sizes.
 func (s *partnerClient) GrowReplica(ctx context.Context, sizes []records.DiskSize) error {
-	if !s.host.Peers.Info(s.ReplicaNode()).GrowsReplicas {
-		return fmt.Errorf("%s runs an older version that cannot do this", s.guest.DescribePartner())
-	}
 	conn, err := s.dial(ctx, records.PurposeDisks, wire.Options{ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second})
 	if err != nil {
 		return err

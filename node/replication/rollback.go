@@ -23,8 +23,7 @@ var errMustBoot = errors.New("its protection level keeps every acknowledged writ
 // mayResume reports whether a guest may continue from the replica's last checkpoint. rollsBack is set if the
 // replica has later writes. The final checkpoint of a switchover has none, unless the switchover was abandoned.
 //
-// The owner marks the rounds of a migration, because this node's record may be stale. The record is checked as
-// well, because an owner with an older release marks nothing.
+// The owner marks the rounds of a migration, because this node's record may be stale.
 func mayResume(own specs.Protection, last replica.Checkpoint, rollsBack bool) bool {
 	return !last.IsMigrationRound && (own.ResumesOnFailover() || !rollsBack)
 }
@@ -33,12 +32,6 @@ func mayResume(own specs.Protection, last replica.Checkpoint, rollsBack bool) bo
 // would undo writes behind replies that have left.
 func mayResumePrevious(own specs.Protection) bool {
 	return own.Level == specs.ProtectResume && !own.Durable
-}
-
-// WithholdsFailover reports whether the replica of a migrating guest stays marked outdated up to the switchover. A
-// partner with an older release would resume a round of the migration in a failover, and so lose acknowledged writes.
-func (s *partnerClient) WithholdsFailover(record records.Guest) bool {
-	return record.BorrowsCheckpoints() && !record.Spec.HasSharedDisks() && !s.host.Peers.Info(s.ReplicaNode()).KeepsWrites
 }
 
 // mayBootBeforeCheckpoint reports whether owner and standby treat a guest's replica as with protection restart until it has
@@ -64,7 +57,7 @@ func (s *Secondary) dropObsoleteCheckpoint(ctx context.Context, rep *checkpoint.
 // DropStoppedCheckpoint has the partner invalidate the checkpoint of a stopped guest that is about to be started. The partner
 // keeps it for releaseDelay, and a failover during the start would resume it and undo the writes up to the stop.
 func (s *partnerClient) DropStoppedCheckpoint(ctx context.Context) error {
-	if node := s.ReplicaNode(); !s.host.Peers.IsReachable(node) || !s.host.Peers.Info(node).ChecksReplicas {
+	if !s.host.Peers.IsReachable(s.ReplicaNode()) {
 		return nil
 	}
 	return s.callReplicaCheck(ctx, records.ReplicaCheckRequest{Epoch: s.guest.State().Epoch(), DropsCheckpoint: true})

@@ -88,7 +88,7 @@ const finalSeedTimeout = 3 * time.Second
 // to fail over.
 func (s *replicaSeeder) ChangePartner(ctx context.Context, m *state.Machine, node string, change func(ctx context.Context, isInSync bool, outdate func()) error) error {
 	seeded := s.seeded.Swap(nil)
-	isSeeded := seeded != nil && *seeded == node && s.host.Peers.Info(node).KeepsWrites
+	isSeeded := seeded != nil && *seeded == node
 	completeSeed := func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, finalSeedTimeout)
 		defer cancel()

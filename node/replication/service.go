@@ -183,9 +183,7 @@ func (h *Service) streamHandler(serve func(*checkpoint.Replica, context.Context,
 // describeForStream prepares a replica for a stream of disk writes, and returns the answer to the owner's request.
 func describeForStream(replica *checkpoint.Replica) (records.OpenReplicaResponse, error) {
 	info, err := replica.PrepareDiskHandshake()
-	return records.OpenReplicaResponse{
-		Replica: info.Replica, RetainsOldData: info.SupportsHold, Holes: info.SupportsHoles, Flushes: info.SupportsFlush, Ledger: info.Ledger,
-	}, err
+	return records.OpenReplicaResponse{Replica: info.Replica, Ledger: info.Ledger}, err
 }
 
 func (h *Service) qemuImg(g *state.Guest) disk.QEMUImg { return vm.QEMUImgFor(h.Runner.Host, g.Layout) }

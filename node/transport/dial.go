@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/node/protocol"
 	"vmctl/node/throttle"
 )
 
@@ -83,7 +84,7 @@ func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest s
 	if err != nil || to.Gate == nil {
 		return conn, err
 	}
-	remote.Lineage = welcome.Lineage
+	remote.Lineage, remote.Protocol = welcome.Lineage, protocolOf(welcome)
 	current, progress, err := to.Gate.Admit(remote)
 	if err != nil {
 		conn.Close()
@@ -96,6 +97,7 @@ func (id *TLSIdentity) Dial(ctx context.Context, to DialTarget, purpose, guest s
 
 func exchangeHellos(raw net.Conn, hello wire.Hello, opts wire.Options, timeout time.Duration) (*wire.Conn, wire.HelloReply, error) {
 	conn := wire.NewConn(raw, wire.Options{MaxFrame: opts.MaxFrame, ReadBufferSize: opts.ReadBufferSize, ReadTimeout: timeout, WriteTimeout: timeout})
+	hello.Protocol = int(protocol.Current)
 	welcome, err := wire.ClientHandshake(conn, hello)
 	if err != nil {
 		conn.Close()
@@ -103,6 +105,10 @@ func exchangeHellos(raw net.Conn, hello wire.Hello, opts wire.Options, timeout t
 	}
 	conn.SetTimeouts(opts.ReadTimeout, opts.WriteTimeout)
 	return conn, welcome, nil
+}
+
+func protocolOf(welcome wire.HelloReply) protocol.Number {
+	return protocol.OfHandshake(protocol.Number(welcome.Protocol), welcome.Lineage != nil)
 }
 
 // dialTLS establishes a mutual-TLS connection with a clientConfig, which verifies the server's certificate

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/node/protocol"
 )
 
 // Remote is the authenticated other end of a connection.
@@ -15,6 +16,7 @@ type Remote struct {
 	// Installation tells apart the hosts that have had the name. A later one has a higher number.
 	Installation uint64
 	Serial       string // of the certificate
+	Protocol     protocol.Number
 	Lineage      *wire.Lineage
 	Began        time.Time // of the connection; Lineage is no older
 }
@@ -36,9 +38,4 @@ const streamGrace = 2 * time.Second
 
 func remoteOf(cluster, name string, cert *x509.Certificate, began time.Time) Remote {
 	return Remote{Cluster: cluster, Name: name, Installation: installationOf(cert), Serial: cert.SerialNumber.Text(36), Began: began}
-}
-
-// Numbered returns the identity with a certificate of the given installation. A member that runs vmctl 0.3.0 issues none.
-func (id *TLSIdentity) Numbered(installation uint64) (*TLSIdentity, error) {
-	return id.issueIdentity(holder{name: id.Node, installation: installation, rotation: id.OwnPin().Rotation}, id.Key)
 }

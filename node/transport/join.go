@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"vmctl/ha/wire"
+	"vmctl/node/protocol"
 	"vmctl/node/transport/keyring"
 )
 
@@ -25,13 +26,10 @@ type JoinRequest struct {
 	Addr      string `msgpack:"addr"`
 	PublicKey []byte `msgpack:"public_key"`
 	Paths     []Path `msgpack:"paths,omitempty"` // all of the node's addresses, if it has several
-	// Seats is set if the node can be a member of a grown cluster. GuestNames holds the hashes of its guests' names.
-	Seats      bool     `msgpack:"seats,omitempty"`
-	GuestNames []uint64 `msgpack:"guest_names,omitempty"`
-	// TakesNames is set if the node can take the name of a removed member of a grown cluster.
-	TakesNames bool `msgpack:"takes_names,omitempty"`
-	// PinsKeys is set if the node checks the keys of the other nodes, and not only the CA.
-	PinsKeys bool `msgpack:"pins_keys,omitempty"`
+	// GuestNames holds the hashes of its guests' names.
+	GuestNames []uint64        `msgpack:"guest_names,omitempty"`
+	Protocol   protocol.Number `msgpack:"protocol,omitempty"`
+	protocol.JoinFlags
 	// Installation is not sent. The admitting member chooses it for the certificate.
 	Installation uint64 `msgpack:"-"`
 }
@@ -77,7 +75,7 @@ func JoinCluster(
 
 // PinFor returns the pin of the certificate that IssueJoinReply issues.
 func (id *TLSIdentity) PinFor(request JoinRequest) keyring.Pin {
-	return keyring.Pin{Installation: request.Installation, Rotation: id.OwnPin().Rotation, Key: string(request.PublicKey), Legacy: !request.PinsKeys}
+	return keyring.Pin{Installation: request.Installation, Rotation: id.OwnPin().Rotation, Key: string(request.PublicKey)}
 }
 
 // IssueJoinReply issues a certificate to a joining node and returns the reply. The caller must have
@@ -135,11 +133,16 @@ func callPinned(ctx context.Context, network Network, addr string, cert *tls.Cer
 	if err != nil {
 		return err
 	}
-	conn, _, err := exchangeHellos(raw, hello, wire.Options{ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout}, handshakeTimeout)
+	conn, welcome, err := exchangeHellos(raw, hello, wire.Options{ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout}, handshakeTimeout)
 	if err != nil {
 		raw.Close()
 		return err
 	}
 	defer conn.Close()
+
+	err = protocolOf(welcome).Check("that host")
+	if err != nil {
+		return err
+	}
 	return Call(conn, request, reply)
 }

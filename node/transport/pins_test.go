@@ -51,7 +51,7 @@ func TestVerifyNode(t *testing.T) {
 		"the pinned key":                           {b.OwnPin(), b, admitted},
 		"another key from the CA":                  {b.OwnPin(), selfIssued, untrusted},
 		"a later installation from the CA":         {b.OwnPin(), issue(holder{name: "b", installation: 2}), untrusted},
-		"the pinned key as a later installation":   {b.OwnPin(), valueOf(b.Numbered(2))(t), untrusted},
+		"the pinned key as a later installation":   {b.OwnPin(), valueOf(b.numbered(2))(t), untrusted},
 		"a member that was never seen":             {keyring.Pin{}, b, admitted},
 		"the same under another CA":                {keyring.Pin{}, next, untrusted},
 		"a missed rotation":                        {b.OwnPin(), next, admitted},
@@ -62,8 +62,8 @@ func TestVerifyNode(t *testing.T) {
 		"another successor of that key":            {next.OwnPin(), rotated(t, b, 2), untrusted},
 		"a revoked key":                            {revoked, b, CodeReplaced},
 		"its successor":                            {revoked, next, CodeReplaced},
-		"a revoked key as a later installation":    {revoked, valueOf(b.Numbered(2))(t), untrusted},
-		"the same if its key was never pinned":     {keyring.Pin{Barred: 2}, valueOf(b.Numbered(2))(t), untrusted},
+		"a revoked key as a later installation":    {revoked, valueOf(b.numbered(2))(t), untrusted},
+		"the same if its key was never pinned":     {keyring.Pin{Barred: 2}, valueOf(b.numbered(2))(t), untrusted},
 		"the pinned key under another node's name": {a.OwnPin(), a, untrusted},
 	} {
 		a.Pins = keyring.Pins{"a": a.OwnPin(), "b": c.pin}
@@ -82,4 +82,9 @@ func TestVerifyNode(t *testing.T) {
 	if before, after := b.keyPair.Leaf.SerialNumber, next.keyPair.Leaf.SerialNumber; before.Cmp(after) != 0 {
 		t.Error("a rotation has changed the serial number, so the other voters would forget the host's lineage")
 	}
+}
+
+// numbered returns the identity with a certificate of the given installation.
+func (id *TLSIdentity) numbered(installation uint64) (*TLSIdentity, error) {
+	return id.issueIdentity(holder{name: id.Node, installation: installation, rotation: id.OwnPin().Rotation}, id.Key)
 }

@@ -9,13 +9,13 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/time/rate"
 
 	"vmctl/ha/wire"
+	"vmctl/node/protocol"
 	"vmctl/node/throttle"
 	"vmctl/vm/wait"
 )
@@ -122,15 +122,6 @@ func (s *Server) serve(ctx context.Context, raw net.Conn, entry *throttle.Tracke
 	s.Handlers[hello.Purpose](ctx, conn, hello)
 }
 
-// unknownPurpose begins the same refusal in every release.
-const unknownPurpose = "this program does not serve connections for"
-
-// IsUnknownPurpose reports whether a dial has failed because the other end runs an older vmctl.
-func IsUnknownPurpose(err error) bool {
-	refused, ok := errors.AsType[*wire.RefusedError](err)
-	return ok && strings.HasPrefix(refused.Message, unknownPurpose)
-}
-
 func isAuthenticated(hello wire.Hello) bool {
 	return hello.Purpose != PurposeJoin && hello.Purpose != PurposeEnrol
 }
@@ -161,7 +152,7 @@ func (s *Server) handshake(
 		MaxFrame: s.Options.MaxFrame, ReadBufferSize: s.Options.ReadBufferSize, ReadTimeout: handshakeTimeout, WriteTimeout: handshakeTimeout,
 	})
 	conn.LimitReceivedFrameSize(maxUnauthenticatedFrame)
-	welcome, installation := wire.HelloReply{Node: s.Self}, uint64(0)
+	welcome, installation := wire.HelloReply{Node: s.Self, Protocol: int(protocol.Current)}, uint64(0)
 	if s.Gate != nil {
 		welcome.Lineage = s.Gate.Lineage(Remote{})
 	}
@@ -170,13 +161,14 @@ func (s *Server) handshake(
 	}
 	hello, err := wire.ServerHandshake(conn, welcome, func(h wire.Hello) error {
 		if h.Installation = installation; s.Handlers[h.Purpose] == nil {
-			return fmt.Errorf("%s %q", unknownPurpose, h.Purpose)
+			return fmt.Errorf("this program does not serve connections for %q", h.Purpose)
 		}
 		if err := s.Authorizer.Authorize(h, chain); err != nil || s.Gate == nil || !isAuthenticated(h) {
 			return err
 		}
 		remote := remoteOf(h.Cluster, h.Node, chain[0], began)
 		remote.Lineage = h.Lineage
+		remote.Protocol = protocol.OfHandshake(protocol.Number(h.Protocol), h.Lineage != nil)
 		current, progress, err := s.Gate.Admit(remote)
 		if conn.Progress = progress; err == nil {
 			onAdmitted(current, h)

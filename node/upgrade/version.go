@@ -85,3 +85,24 @@ func Stages(running []string, to string) (stages []string, _ error) {
 	}
 	return append(stages, to), nil
 }
+
+// ReleasesAhead counts the releases from a running version to a target, without patch releases. A build between two releases
+// counts as the later one.
+func ReleasesAhead(running, to string) int {
+	have, haveErr := parseVersion(running)
+	want, wantErr := parseVersion(to)
+	if haveErr != nil || wantErr != nil { // Stages reports that
+		return 0
+	}
+	if want.numbers[0] > have.numbers[0] {
+		return 1 + want.release()
+	}
+	return max(0, want.release()-have.release())
+}
+
+func (v version) release() int {
+	if v.dev != "" {
+		return v.numbers[1] + 1
+	}
+	return v.numbers[1]
+}

@@ -43,3 +43,18 @@ func FuzzNormalizeVersion(f *testing.F) {
 		}
 	})
 }
+
+func TestReleasesAhead(t *testing.T) {
+	for _, test := range []struct {
+		running, to string
+		want        int
+	}{
+		{"0.6.0", "", 0}, {"0.6.0", "0.6.3", 0}, {"0.5.0+dev", "0.6.0", 0}, {"0.6.0", "0.5.0", 0},
+		{"0.6.2", "0.7.0-rc1", 1}, {"0.6.0", "0.6.0+dev", 1}, {"0.9.0", "1.0.0", 1}, {"0.6.0", "0.8.0", 2},
+	} {
+		got := ReleasesAhead(test.running, test.to)
+		if got != test.want {
+			t.Errorf("%+v: got %d", test, got)
+		}
+	}
+}

@@ -112,11 +112,6 @@ func (k *Authenticator) SetSSO(ctx context.Context, in api.SSO) (api.SSO, error)
 	if err := next.check(); err != nil {
 		return api.SSO{}, api.Errorf(api.Usage, "set up single sign-on: %v", err)
 	}
-	if previous.Revision == "" {
-		if err := k.checkAllUpgraded("set up single sign-on"); err != nil {
-			return api.SSO{}, err
-		}
-	}
 	if !reflect.DeepEqual(next.Provider, previous.Provider) {
 		if _, err := sso.Discover(ctx, next.Provider); err != nil {
 			return api.SSO{}, api.Errorf(api.Failed, "set up single sign-on: %s", oneLine(err.Error())).

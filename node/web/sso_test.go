@@ -239,10 +239,8 @@ func TestSSOSettingsAreChecked(t *testing.T) {
 		"needs a group":     func(s *api.SSO) { s.Roles = []api.GroupRole{{Role: api.Look}} },
 		"one line":          func(s *api.SSO) { s.ClientSecret = new("a\nb") },
 		"the device flow":   func(s *api.SSO) { s.DeviceFlow = true },
-		"node b":            func(*api.SSO) { k.older = "b" },
 	} {
 		settings := m.settings
-		k.older = ""
 		change(&settings)
 		if _, err := k.SetSSO(t.Context(), settings); !strings.Contains(fmt.Sprint(err), want) || !k.isCurrentSSO("") {
 			t.Errorf("%v, want %q", err, want)

@@ -69,11 +69,6 @@ func (k *Authenticator) changeSecondFactor(a *account, name string, change api.T
 		return nil, api.Errorf(api.Usage, "%s: the code is wrong, so nothing was changed", attempt).
 			WithHint("Compare the phone's clock with the host's, which shows %s.", hostClock())
 	}
-	if a.TOTPSeed == "" { // a lost phone can be replaced while a node is off
-		if err := k.checkAllUpgraded(attempt); err != nil {
-			return nil, err
-		}
-	}
 	a.TOTPSeed, a.TOTPFirstStep, a.RecoveryHashes = seed, step, nil
 	var recoveryCodes []string
 	for range recoveryCodeCount {

@@ -24,10 +24,10 @@ const testPassword, testSeed = "twelve letters", "GEZDGNBVGY3TQOJQGEZDGNBVGY3TQO
 // testNode is an Authenticator and its Cluster.
 type testNode struct {
 	*Authenticator
-	db          *store.DB
-	name, older string
-	peer        *testNode // whose records a sync fetches
-	from        netip.Addr
+	db   *store.DB
+	name string
+	peer *testNode // whose records a sync fetches
+	from netip.Addr
 }
 
 func newTestNode(t *testing.T, name string) *testNode {
@@ -44,8 +44,7 @@ func (n *testNode) restart() {
 	n.PBKDF2Iterations, n.Cluster = 1, n
 }
 
-func (n *testNode) Self() string      { return n.name }
-func (n *testNode) OlderNode() string { return n.older }
+func (n *testNode) Self() string { return n.name }
 
 func (n *testNode) Sync(context.Context) {
 	if n.peer != nil {
@@ -85,15 +84,13 @@ func TestTOTPEnrolment(t *testing.T) {
 	n := newTestNode(t, "a")
 	bubbletest.Test(t, func(t *testing.T) {
 		n.setAnna(t, testPassword, nil)
-		n.older = "b"
 		for want, change := range map[string]*api.TOTPChange{
-			"code is wrong": {Secret: testSeed, Code: codeIn(time.Hour)}, "base32": {}, "node b": enrolment(), "change_totp": nil,
+			"code is wrong": {Secret: testSeed, Code: codeIn(time.Hour)}, "base32": {}, "change_totp": nil,
 		} {
 			if _, err := n.SetAccount(api.Account{Name: "anna", User: true, TOTP: true, ChangeTOTP: change}); !strings.Contains(fmt.Sprint(err), want) {
 				t.Errorf("%v, want %q", err, want)
 			}
 		}
-		n.older = ""
 		before, unused := n.logIn(t, testPassword, "", nil), n.logIn(t, testPassword, "", nil)
 		n.setAnna(t, "", enrolment())
 		if _, ok := n.Authenticate(before); ok {

@@ -91,7 +91,7 @@ func (s Spec) CPUModelWarning(host Host) string {
 		return ""
 	case !t.AllFeaturesKnown():
 		return fmt.Sprintf("%s gets the CPU %s and no mitigation flags, because a node has not reported its CPU: "+
-			"it is unreachable, lacks KVM or runs an earlier vmctl. "+
+			"it is unreachable or lacks KVM. "+
 			"`vmctl vm set %[1]s --cpu auto` chooses again", s.Name, DescribeCPUModel(model))
 	case t.MixesVendors():
 		return fmt.Sprintf("the nodes' CPUs are of different vendors, so %s sees one vendor on all of them. "+
@@ -107,7 +107,7 @@ func (s Spec) CheckAutoCPUModelResolvable(host Host) error {
 	h := host.Info()
 	var f Problems
 	if IsAutoCPUModel(s.CPU) && !h.cpuTarget(s.Accel).AllFeaturesKnown() {
-		f.Add("cpu auto: a node has not reported its CPU, because it is unreachable, lacks KVM or runs an earlier vmctl; " +
+		f.Add("cpu auto: a node has not reported its CPU, because it is unreachable or lacks KVM; " +
 			"try again later, or name a level such as x86-64-v3")
 	}
 	return f.Err(s.Name)

@@ -44,17 +44,16 @@ func (s Spec) withFastIO(requested Spec, hosts ...QEMUCapabilities) Spec {
 }
 
 // WithVirtioForLevel gives a new Linux guest with protection ft legacy virtio devices, unless the user has
-// chosen, or another host would not know the setting. requested is the spec before defaults were applied.
-func (s Spec) WithVirtioForLevel(requested Spec, host Host) Spec {
-	h := host.Info()
-	if requested.Virtio == "" && s.Protection.Level == ProtectFT && s.OS != OSWindows && !h.LacksLegacyVirtio {
+// chosen. requested is the spec before defaults were applied.
+func (s Spec) WithVirtioForLevel(requested Spec, _ Host) Spec {
+	if requested.Virtio == "" && s.Protection.Level == ProtectFT && s.OS != OSWindows {
 		s.Virtio = VirtioLegacy
 	}
 	return s
 }
 
-// dataPathDefaults clears Queues and Vhost if they select the default behaviour, so that a peer
-// with the older vmctl release 0.2.0, which lacks these fields, understands the spec.
+// dataPathDefaults clears Queues and Vhost if they select the default behaviour. The hashes of stored
+// checkpoints depend on that.
 func (s Spec) dataPathDefaults() Spec {
 	if s.Queues == 1 {
 		s.Queues = 0

@@ -2,13 +2,6 @@ package specs
 
 import "slices"
 
-// Entries of SpecFieldsSinceRelease.
-const (
-	FieldGenerationID = "generation_id"
-	FieldDurable      = "durable"
-	fieldSATATrim     = "sata_trim"
-)
-
 // HasGenerationID reports whether the guest has a device that tells it of a rollback.
 func (s Spec) HasGenerationID() bool { return isTrue(s.GenerationID) }
 
@@ -16,25 +9,16 @@ func (s Spec) HasGenerationID() bool { return isTrue(s.GenerationID) }
 func (s Spec) HasSATATrim() bool { return isTrue(s.SATATrim) }
 
 // WithOptionalHardware gives a new Windows guest a VM generation ID, and new SATA disks TRIM, unless the user has chosen or
-// a host lacks them. requested is the spec before defaults were applied.
+// a host lacks that. requested is the spec before defaults were applied.
 func (s Spec) WithOptionalHardware(requested Spec, host Host) Spec {
 	h := host.Info()
-	if requested.GenerationID == nil && s.OS == OSWindows && !h.LacksGenerationID {
+	if requested.GenerationID == nil && s.OS == OSWindows {
 		s.GenerationID = new(true)
 	}
 	if requested.SATATrim == nil && s.firstDiskOn(BusSATA) >= 0 && h.allHaveSafeSATATrim() {
 		s.SATATrim = new(true)
 	}
 	return s
-}
-
-// OptionalHardwareWarnings describes what a new guest has to do without.
-func (s Spec) OptionalHardwareWarnings(requested Spec) []string {
-	if requested.GenerationID != nil || s.OS != OSWindows || s.HasGenerationID() {
-		return nil
-	}
-	return []string{s.Name + " gets no VM generation ID, because a node is unreachable or runs an earlier vmctl. " +
-		"A domain controller needs one: add it later with `vmctl vm set " + s.Name + " --generation-id`"}
 }
 
 // CheckHostsSupportSATATrim returns a *SpecError if the guest asks for TRIM that could hang the QEMU of its host or partner.
@@ -69,3 +53,6 @@ func nilIfFalse(b *bool) *bool {
 	}
 	return nil
 }
+
+// OptionalHardwareWarnings is empty, because every supported release has that hardware.
+func (s Spec) OptionalHardwareWarnings(Spec) []string { return nil }

@@ -37,16 +37,8 @@ type Recovery struct {
 	HostLabels []string `yaml:"host_labels,omitempty" json:"host_labels,omitempty" msgpack:"host_labels,omitempty"`
 }
 
-// UnlimitedAttempts is the number of attempts that stands for no limit. It is the highest that release 0.4.0 accepts, so a
-// guest that fails over to such a host is retried there too.
+// UnlimitedAttempts is the number of attempts that stands for no limit.
 const UnlimitedAttempts = 1000
-
-// withFailback is the entry of SpecFieldsSinceRelease for a combination that release 0.4.0 rejects.
-const withFailback = "failback with protection restart"
-
-func (s Spec) failsBackWithoutCheckpoints() bool {
-	return s.Recovery.Failback == FailbackWhenSynced && s.Protection.Level == ProtectRestart
-}
 
 // Values of Recovery.Action.
 const (

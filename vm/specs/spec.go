@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"slices"
 
 	"vmctl/vm/cloudinit"
@@ -99,70 +98,6 @@ type Spec struct {
 	// OriginalName is the name before the first rename. Checkpoints carry a hash that covers the name, and
 	// must stay valid over a rename.
 	OriginalName string `yaml:"-" json:"-" msgpack:"original_name,omitempty"`
-}
-
-// usedNewFields reports, for each setting that some release does not know, whether the spec uses it.
-// Nodes exchange the keys, so a key must never change.
-func (s Spec) usedNewFields() map[string]bool {
-	anyDisk := func(uses func(Disk) bool) bool { return slices.ContainsFunc(s.Disks, uses) }
-	anyNIC := func(uses func(NIC) bool) bool { return slices.ContainsFunc(s.NICs, uses) }
-	return map[string]bool{
-		"attachments":    len(s.Attachments) > 0,
-		"boot":           len(s.Boot) > 0,
-		"bus":            anyDisk(func(d Disk) bool { return d.Bus != "" }),
-		"cdroms":         len(s.CDROMs) > 0,
-		"cloud_init":     s.CloudInit != nil,
-		"description":    s.Description != "",
-		"devices":        len(s.Devices) > 0,
-		withFailback:     s.failsBackWithoutCheckpoints(),
-		"firmware":       s.Firmware != "",
-		FTWithVhost:      s.DivertsOutput(),
-		"host_labels":    len(s.Recovery.HostLabels) > 0,
-		"hotplug":        s.Hotplug != nil,
-		"labels":         len(s.Labels) > 0,
-		"limits":         !s.Limits.IsZero(),
-		"max_cpus":       s.MaxCPUs != 0,
-		"max_memory":     s.MaxMemory != 0,
-		"model":          anyNIC(func(n NIC) bool { return n.Model != "" }),
-		"network_config": s.CloudInit != nil && s.CloudInit.NetworkConfig != "",
-		"os":             s.OS != "",
-		"pool":           anyDisk(func(d Disk) bool { return d.Pool+d.ReplicaPool != "" }),
-		"queues":         s.Queues != 0,
-		"rename":         s.OriginalName != "",
-		"replica_on":     s.Protection.ReplicaOn != "",
-		"rules of cards": anyNIC(func(n NIC) bool { return n.Network+n.Filter != "" || n.VLAN != 0 || len(n.IP) > 0 }),
-		"slot":           anyDisk(func(d Disk) bool { return d.Slot != 0 }) || anyNIC(func(n NIC) bool { return n.Slot != 0 }),
-		"tablet":         s.Tablet != nil,
-		"template":       s.Template,
-		"tpm":            s.TPM != nil,
-		"vhost":          s.Vhost != nil,
-		"virtio":         s.Virtio != "",
-
-		FieldDurable:         s.Protection.Durable,
-		FieldGenerationID:    s.HasGenerationID(),
-		FieldLocked:          s.Locked,
-		fieldSATATrim:        s.HasSATATrim(),
-		"no_udp_offloads":    s.NoUDPOffloads,
-		"attachments on usb": slices.ContainsFunc(s.Attachments, Attachment.IsOnUSB),
-	}
-}
-
-// SpecFieldsSinceRelease lists the spec fields that were added since the first release. Each node
-// announces its list, because a node that does not know a field would ignore it and run different
-// virtual hardware.
-var SpecFieldsSinceRelease = slices.Sorted(maps.Keys(Spec{}.usedNewFields()))
-
-// FTWithVhost is the entry of SpecFieldsSinceRelease for a combination that release 0.3.0 would
-// run without buffering its output.
-const FTWithVhost = "ft with vhost-net"
-
-// FieldLocked is the entry of SpecFieldsSinceRelease for Spec.Locked. A node without it can still run the guest.
-const FieldLocked = "locked"
-
-// FieldsUnknownToLastRelease returns the entries of SpecFieldsSinceRelease that the spec uses.
-func (s Spec) FieldsUnknownToLastRelease() []string {
-	used := s.usedNewFields()
-	return slices.DeleteFunc(slices.Clone(SpecFieldsSinceRelease), func(field string) bool { return !used[field] })
 }
 
 // HardwareOnlySpec returns a guest's spec reduced to its virtual hardware. Guests with equal

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"math"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 
@@ -82,59 +81,6 @@ func TestTagsAgree(t *testing.T) {
 			}
 		}
 	}
-}
-
-// unannouncedFields lists the fields without an entry in usedNewFields: those that every release knows, and
-// those that a node may ignore without giving the guest other hardware.
-const unannouncedFields = `
-	name uuid cpus memory machine cpu accel kernel initrd append display secure_boot isolation autostart standby pvpanic rng guest_agent
-	disks.name disks.size disks.format disks.image disks.path disks.preallocate disks.removable disks.volume
-	nics.type nics.bridge nics.tap nics.mac nics.forward nics.removable
-	protection.level protection.interval_seconds protection.resync_rate protection.hot_set protection.latency_seconds
-	protection.max_slowdown protection.degraded protection.fast_failover
-	restart.policy restart.attempts restart.window_seconds restart.backoff_seconds restart.on_crash restart.silence_seconds restart.stop_timeout_seconds
-	recovery.action recovery.priority recovery.after recovery.attempts recovery.backoff_seconds recovery.failback
-	recovery.settle_seconds recovery.home recovery.pinned recovery.apart_from`
-
-// setEachField gives one field below v after the other a value, and calls visit while only that field has one.
-func setEachField(v reflect.Value, path string, visit func(path string)) {
-	defer v.SetZero()
-	switch v.Kind() {
-	case reflect.Struct:
-		for i := range v.NumField() {
-			name, _, _ := strings.Cut(v.Type().Field(i).Tag.Get("msgpack"), ",")
-			setEachField(v.Field(i), strings.TrimPrefix(path+"."+name, "."), visit)
-		}
-		return
-	case reflect.Pointer:
-		v.Set(reflect.New(v.Type().Elem()))
-		setEachField(v.Elem(), path, visit)
-		return
-	case reflect.Slice:
-		v.Set(reflect.MakeSlice(v.Type(), 1, 1))
-		setEachField(v.Index(0), path, visit)
-		return
-	case reflect.Map:
-		v.Set(reflect.ValueOf(map[string]string{"x": "x"}))
-	case reflect.String:
-		v.SetString("x")
-	case reflect.Bool:
-		v.SetBool(true)
-	default:
-		v.Set(reflect.ValueOf(1).Convert(v.Type()))
-	}
-	visit(path)
-}
-
-// TestNewFieldsAreAnnounced checks that a new field cannot reach a node that would silently ignore it.
-func TestNewFieldsAreAnnounced(t *testing.T) {
-	var s Spec
-	setEachField(reflect.ValueOf(&s).Elem(), "", func(path string) {
-		isAnnounced := len(s.FieldsUnknownToLastRelease()) > 0
-		if isListed := slices.Contains(strings.Fields(unannouncedFields), path); isAnnounced == isListed {
-			t.Errorf("the field %s needs an entry in usedNewFields, or in unannouncedFields if a node may ignore it, but not in both", path)
-		}
-	})
 }
 
 // TestHardwareOnlySpecDropsTheRest checks that a guest's names, files, networks and policies do not count as hardware.
@@ -285,18 +231,15 @@ func TestVirtioOfNewGuests(t *testing.T) {
 	ft := Protection{Level: ProtectFT}
 	for _, test := range []struct {
 		requested Spec
-		oldPeer   bool
 		want      string
 	}{
-		{Spec{Protection: ft}, false, VirtioLegacy},
-		{Spec{Protection: ft}, true, ""},
-		{Spec{Protection: ft, Virtio: VirtioModern}, false, ""},
-		{Spec{Protection: ft, OS: OSWindows}, false, ""},
-		{Spec{Protection: Protection{Level: ProtectResume}}, false, ""},
-		{Spec{Virtio: VirtioLegacy}, false, VirtioLegacy},
+		{Spec{Protection: ft}, VirtioLegacy},
+		{Spec{Protection: ft, Virtio: VirtioModern}, ""},
+		{Spec{Protection: ft, OS: OSWindows}, ""},
+		{Spec{Protection: Protection{Level: ProtectResume}}, ""},
+		{Spec{Virtio: VirtioLegacy}, VirtioLegacy},
 	} {
 		h := testHost()
-		h.LacksLegacyVirtio = test.oldPeer
 		if got := test.requested.WithDefaults(h).WithVirtioForLevel(test.requested, h).Virtio; got != test.want {
 			t.Errorf("%+v: virtio is %q", test, got)
 		}

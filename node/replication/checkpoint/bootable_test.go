@@ -16,7 +16,7 @@ func TestBootableReplica(t *testing.T) {
 		want    string
 	}{
 		"resume": {0, "bootable commit commit synced commit commit synced"},
-		"ft":     {time.Millisecond, "bootable outdated commit commit synced commit commit synced"},
+		"ft":     {time.Millisecond, "bootable commit commit synced commit commit synced"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			guest := newFakeGuest(t, 1<<20, nil)
@@ -70,7 +70,6 @@ func TestUnbufferedCheckpointIsNotResumed(t *testing.T) {
 	errSynced := errors.New("synced")
 	var boots []bool
 	p.config.CheckpointPolicy = fixedPolicy{budget: OutputBufferingBudget{Latency: time.Millisecond}}
-	replicaStateOf(p).skipsRounds = true
 	replicaStateOf(p).markBootable = func(context.Context) (bool, error) { return true, nil }
 	replicaStateOf(p).markOutdated = func(context.Context) error { return errors.New("the replica was outdated") }
 	replicaStateOf(p).markInSync = func(context.Context) error { return errSynced }

@@ -1,7 +1,6 @@
 package checkpoint
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -74,7 +73,7 @@ func takeCheckpoint(ctx context.Context, p *Protector, isOutdated func() bool) (
 	})
 	out := captured.OutgoingCheckpoint
 	out.Output = p.framesToReplay(out.Sequence)
-	out.BeforeCommit = func() error { check.Wait(); return cmp.Or(checkErr, p.beforeCommit(ctx)) }
+	out.BeforeCommit = func() error { check.Wait(); return checkErr }
 	out.Outdated, out.OutputAwaitsCommit = isOutdated != nil && isOutdated(), p.budget().Latency > 0
 	out.IsMigrationRound = (p.config.CheckpointPolicy != nil && p.config.CheckpointPolicy.IsMigrationRound()) || p.mustNotBeResumed(out)
 	sent, err := p.sender.SendCheckpoint(ctx, out)

@@ -25,8 +25,6 @@ type ReplicaState interface {
 	// MarkBootable is called when the disks are in sync and the peer has no checkpoint. It reports
 	// whether it has enabled a failover that boots the guest.
 	MarkBootable(ctx context.Context) (bool, error)
-	// SkipsRounds reports whether the peer obeys the mark of CheckpointPolicy.IsMigrationRound.
-	SkipsRounds() bool
 }
 
 // GuestHold keeps a guest stopped while it has no mirrors.

@@ -10,13 +10,11 @@ type fakeReplicaState struct {
 	isOutdated               func() bool
 	markOutdated, markInSync func(context.Context) error
 	markBootable             func(context.Context) (bool, error)
-	skipsRounds              bool
 }
 
 func replicaStateOf(p *Protector) *fakeReplicaState { return p.config.Replica.(*fakeReplicaState) }
 
-func (r *fakeReplicaState) IsOutdated() bool  { return r.isOutdated != nil && r.isOutdated() }
-func (r *fakeReplicaState) SkipsRounds() bool { return r.skipsRounds }
+func (r *fakeReplicaState) IsOutdated() bool { return r.isOutdated != nil && r.isOutdated() }
 
 func (r *fakeReplicaState) MarkOutdated(ctx context.Context) error {
 	if r.markOutdated == nil {

@@ -358,15 +358,7 @@ func (p *Protector) markBootable(ctx context.Context) (watch func() error, _ err
 
 // mustNotBeResumed reports whether a checkpoint is that first one. It is then marked like a round of a migration.
 func (p *Protector) mustNotBeResumed(c replica.OutgoingCheckpoint) bool {
-	return c.OutputAwaitsCommit && !c.OutputBuffered && !c.Outdated && !p.buffersOutput && p.config.Replica.SkipsRounds()
-}
-
-// beforeCommit outdates a bootable replica again if the peer would ignore that mark.
-func (p *Protector) beforeCommit(ctx context.Context) error {
-	if p.endBootable == nil || p.budget().Latency == 0 || p.config.Replica.SkipsRounds() {
-		return nil
-	}
-	return p.config.Replica.MarkOutdated(ctx)
+	return c.OutputAwaitsCommit && !c.OutputBuffered && !c.Outdated && !p.buffersOutput
 }
 
 func (p *Protector) stopBootableWatch() {

@@ -23,10 +23,6 @@ var (
 	// errOverflow means that a pause was abandoned because its dirty pages did not fit in the
 	// buffer.
 	errOverflow = errors.New("the guest had more dirty pages in the pause than the buffer holds")
-	// errNoMemory means that this host cannot buffer all dirty pages of a checkpoint, as it must
-	// for an older peer that does not accept pre-copy data. The error closes the link, and
-	// checkpoints are retried later.
-	errNoMemory = errors.New("too little memory for checkpoints")
 )
 
 const (
@@ -333,7 +329,7 @@ func (p *Protector) pass(ctx context.Context, outdated bool) (result passResult,
 		streams = streams || (p.sender.IsNextCheckpointFull() && p.sender.PreCopyStats().Chunks == 0)
 		overflows := result.sending > 0 && buffer.UsedBytes()+int64(p.copy.PendingPages())*memory.PageSize > limit
 		batch := limit
-		if (streams || overflows) && p.sender.CanSendPreCopy() {
+		if streams || overflows {
 			batch = streamBatch
 		}
 
@@ -344,18 +340,6 @@ func (p *Protector) pass(ctx context.Context, outdated bool) (result passResult,
 		}
 		if buffer.UsedBytes() < batch {
 			continue
-		}
-
-		if !p.sender.CanSendPreCopy() { // release 0.2.0 accepts little pre-copy data
-			if buffer.UsedBytes() < limit {
-				continue
-			}
-			fellBack := p.sender.FallBackToFullImage()
-			if fellBack {
-				continue
-			}
-			return result, fmt.Errorf("%w: the replica's host runs an older vmctl, for which this host must buffer all dirty pages, "+
-				"and %d MiB are not enough", errNoMemory, limit>>20)
 		}
 
 		began := time.Now()

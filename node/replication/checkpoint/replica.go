@@ -199,12 +199,12 @@ func (r *Replica) ReceiveCheckpoints(ctx context.Context, stream Stream) error {
 // PrepareRAMFile creates the RAM file for the first checkpoint before that checkpoint arrives.
 func (r *Replica) PrepareRAMFile(ctx context.Context) error { return r.replica.PrepareRAMFile(ctx) }
 
-// PrepareDiskHandshake returns the replica's identity, capabilities and ledger state, which the
+// PrepareDiskHandshake returns the replica's identity and ledger state, which the
 // owner needs before it opens a disk stream. It also persists whatever must be durable before the
 // first write, so that no guest write has to wait for that.
 func (r *Replica) PrepareDiskHandshake() (mirror.ReplicaInfo, error) {
 	if r.receiver == nil {
-		return mirror.ReplicaInfo{SupportsHold: true}, nil
+		return mirror.ReplicaInfo{}, nil
 	}
 	return r.receiver.PrepareForStream()
 }

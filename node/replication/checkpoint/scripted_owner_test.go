@@ -134,7 +134,7 @@ func connect(serve func(context.Context, Stream) error) Stream {
 // connectDisks opens a disk replication stream.
 func (g *scriptedOwner) connectDisks() error {
 	g.disks, g.lastID = connect(g.s.ReceiveDiskWrites), 0
-	hello := &mirror.Hello{Guest: g.config.UUID, Epoch: g.config.Epoch, AnnouncesResyncs: true}
+	hello := &mirror.Hello{Guest: g.config.UUID, Epoch: g.config.Epoch}
 	for _, d := range g.config.Disks {
 		hello.Disks = append(hello.Disks, mirror.DiskInfo{Name: d.Name, Size: d.Size})
 	}

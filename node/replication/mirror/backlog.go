@@ -161,11 +161,6 @@ func (s *session) applyBatch(batch []change) error {
 		}
 	}
 	s.applied.Store(batch[len(batch)-1].id)
-	if s.writeThrough {
-		if err := s.syncAll(); err != nil {
-			return err
-		}
-	}
 	s.wakeAckLoop()
 	return nil
 }

@@ -73,9 +73,6 @@ func (s *session) consistentLoop(ctx context.Context) error {
 // has durably marked its disks consistent and discarded their preserved content from before the
 // resync. Until then, a failover would roll back to that content.
 func (l *link) awaitConsistent(ctx context.Context) error {
-	if !l.peer.SupportsHold {
-		return nil
-	}
 	l.r.mu.Lock()
 	l.lastConsistentID++
 	l.inconsistent = false
@@ -110,8 +107,6 @@ func (l *link) deliverConsistent(m ResyncEnd) error {
 // beginHold tells the peer that a resync starts with the next frame. Set begin.Preserve only while the replica is
 // outdated or the guest does not run, because a failover restores the preserved content. r.mu must be held.
 func (l *link) beginHold(begin ResyncBegin) {
-	if l.peer.SupportsHold {
-		l.inconsistent = true
-		l.push(frame{KindResyncBegin, &begin})
-	}
+	l.inconsistent = true
+	l.push(frame{KindResyncBegin, &begin})
 }

@@ -40,7 +40,7 @@ func (g *replicationFixture) attachCounting() *countingStream {
 	owner.SetLinkShare(stream)
 	g.peerCalls.Go(func() { _ = g.receiver.Serve(context.Background(), peer) })
 	g.peerCalls.Go(func() {
-		_ = g.owner.AttachStream(context.Background(), stream, ReplicaInfo{SupportsHold: true, SupportsFlush: true})
+		_ = g.owner.AttachStream(context.Background(), stream, ReplicaInfo{})
 	})
 	expectPhase(g, InSync)
 	return stream
@@ -118,7 +118,7 @@ func TestWritesThatArriveTogetherShareAnAck(t *testing.T) {
 		near, far := net.Pipe()
 		g.peerCalls.Go(func() { _ = g.receiver.Serve(context.Background(), wire.NewConn(far, wire.Options{})) })
 
-		hello := &Hello{Guest: "g", Epoch: 3, Flushes: true, AnnouncesResyncs: true}
+		hello := &Hello{Guest: "g", Epoch: 3}
 		for _, name := range names {
 			hello.Disks = append(hello.Disks, DiskInfo{Name: name, Size: 1 << 20})
 		}

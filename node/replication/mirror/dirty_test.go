@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"vmctl/ha/wire"
 	"vmctl/store/bubbletest"
 )
 
@@ -37,6 +36,7 @@ func withDirtyMap(dir string) func(*Options) {
 func TestResyncResumesAfterLinkCut(t *testing.T) {
 	bubbletest.Test(t, func(t *testing.T) {
 		g := newRig(t, 20<<20, func(o *Options) { o.RateLimit = func() int64 { return 10 << 20 } })
+		g.fillHoles()
 		c := g.attach()
 		time.Sleep(2 * time.Second)
 		s := expectPhase(g, Resync)
@@ -89,7 +89,7 @@ func TestIdentityChangeBeforeHello(t *testing.T) {
 		g := newDegradedRig(t, 1<<20, nil)
 		c := &connection{attachErr: make(chan error, 1)}
 		owner, peer := pipe()
-		info := ReplicaInfo{Replica: g.identity.ContentID(), SupportsHold: true}
+		info := ReplicaInfo{Replica: g.identity.ContentID()}
 		must(t, g.identity.RotateContentID())
 		go func() { c.attachErr <- g.owner.AttachStream(t.Context(), owner, info) }()
 		if err := g.receiver.Serve(t.Context(), peer); !errors.Is(err, errIdentityMismatch) {
@@ -98,28 +98,6 @@ func TestIdentityChangeBeforeHello(t *testing.T) {
 		<-c.attachErr
 		g.stop()
 	})
-}
-
-// Hello is compatible with the previous release in both directions.
-func TestHelloCompatibleWithPreviousRelease(t *testing.T) {
-	type before struct {
-		Guest string
-		Epoch uint64
-		Disks []DiskInfo
-	}
-	now := Hello{Guest: "g", Epoch: 7, Disks: []DiskInfo{{Name: "d", Size: 5}}, Replica: []byte("which")}
-	body, err := wire.Encode(&now)
-	must(t, err)
-	var old before
-	if must(t, decode(body, &old)); old.Guest != "g" || old.Epoch != 7 || len(old.Disks) != 1 {
-		t.Errorf("the previous release decodes the hello as %+v", old)
-	}
-	body, err = wire.Encode(&old)
-	must(t, err)
-	var got Hello
-	if must(t, decode(body, &got)); got.Guest != "g" || got.Epoch != 7 || got.Replica != nil {
-		t.Errorf("the previous release's hello decodes as %+v", got)
-	}
 }
 
 // All chunks of a corrupt dirty map block are treated as dirty.

@@ -26,7 +26,7 @@ func (r *Replicator) flush(barrier bool) error {
 			return fmt.Errorf("%w: %w", errClosed, nbd.ErrCloseWithoutReply)
 		case l == nil && !r.outdated:
 			r.stall(since)
-		case l == nil, !l.peer.SupportsFlush, r.outdated && l.inconsistent: // the peer syncs at the end of the resync
+		case l == nil, r.outdated && l.inconsistent: // the peer syncs at the end of the resync
 			return nil
 		case barrier:
 			r.flushed = r.forwarded

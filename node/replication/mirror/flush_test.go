@@ -150,37 +150,23 @@ func TestDeferredFlushKeepsTheOrder(t *testing.T) {
 	})
 }
 
-// TestWritesWaitForTheDriveIfFlushesAreUnknown covers a QEMU without a request log, and an owner of release 0.3.0.
+// TestWritesWaitForTheDriveIfFlushesAreUnknown covers a QEMU without a request log.
 func TestWritesWaitForTheDriveIfFlushesAreUnknown(t *testing.T) {
-	for name, hide := range map[string]func(*replicationFixture){
-		"no request log": func(g *replicationFixture) { requestLog{g.owner, 0}.export().OnDisconnect() },
-		"earlier owner": func(g *replicationFixture) {
-			g.last.cut()
-			owner, peer := pipe()
-			g.peerCalls.Go(func() { _ = g.receiver.Serve(context.Background(), peer) })
-			g.peerCalls.Go(func() {
-				_ = g.owner.AttachStream(context.Background(), owner, ReplicaInfo{Replica: g.identity.ContentID(), SupportsHold: true})
-			})
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			bubbletest.Test(t, func(t *testing.T) {
-				g, d := newDriveRig(t, 1<<20, nil)
-				hide(g)
-				expectPhase(g, InSync)
-				release := d.block()
-				written := background(t, func() error { return g.write(0, []byte("commit"), 0) })
-				if written() {
-					t.Error("the write completed before the peer's drive had it")
-				}
-				release()
-				if !written() {
-					t.Error("the write does not complete")
-				}
-				g.stop()
-			})
-		})
-	}
+	bubbletest.Test(t, func(t *testing.T) {
+		g, d := newDriveRig(t, 1<<20, nil)
+		requestLog{g.owner, 0}.export().OnDisconnect()
+		expectPhase(g, InSync)
+		release := d.block()
+		written := background(t, func() error { return g.write(0, []byte("commit"), 0) })
+		if written() {
+			t.Error("the write completed before the peer's drive had it")
+		}
+		release()
+		if !written() {
+			t.Error("the write does not complete")
+		}
+		g.stop()
+	})
 }
 
 func TestFlushWithoutThePeerNeedsAnOutdatedReplica(t *testing.T) {

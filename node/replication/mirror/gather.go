@@ -34,7 +34,7 @@ func (s *session) submitWrite(ctx context.Context, c change) error {
 	g := &s.gathered
 	hasMore := s.hasMoreInput()
 	isAlone := len(g.changes) == 0 && !hasMore
-	if isAlone || c.length > maxGatheredLength || s.writeThrough || s.r.needsDurableLog() {
+	if isAlone || c.length > maxGatheredLength || s.r.needsDurableLog() {
 		if err := s.applyGathered(ctx); err != nil {
 			return err
 		}

@@ -233,7 +233,7 @@ func (r *Receiver) PrepareForStream() (ReplicaInfo, error) {
 	if _, err := r.opts.StateFile.MarkDirty(); err != nil {
 		return ReplicaInfo{}, err
 	}
-	peer := ReplicaInfo{Replica: r.opts.StateFile.ContentID(), SupportsHold: true, SupportsHoles: true, SupportsFlush: true}
+	peer := ReplicaInfo{Replica: r.opts.StateFile.ContentID()}
 	if diskLedger := r.opts.Ledger; diskLedger != nil {
 		sizes := map[string]int64{}
 		for name, disk := range r.opts.Disks {

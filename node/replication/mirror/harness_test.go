@@ -83,8 +83,6 @@ type replicationFixture struct {
 	inSync   func(context.Context) error
 	degraded int
 	synced   int
-
-	reportsHoles bool // the peer does
 }
 
 var names = []string{"d0", "d1"}
@@ -222,7 +220,7 @@ func (g *replicationFixture) attachTo(play func(peer *wire.Conn)) *connection {
 		g.t.Error(err)
 	}
 	c.owner, c.peer = owner, &mutableStream{Conn: peer}
-	link, info := g.owner, ReplicaInfo{Replica: g.identity.ContentID(), SupportsHold: true, SupportsFlush: true, SupportsHoles: g.reportsHoles}
+	link, info := g.owner, ReplicaInfo{Replica: g.identity.ContentID()}
 	go func() {
 		defer close(c.attachDone)
 		c.attachErr <- link.AttachStream(context.Background(), c.owner, info)
@@ -316,4 +314,12 @@ func (l *liveDisk) open() (LiveDiskReader, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l, l.missing
+}
+
+// fillHoles leaves a resync or a verification nothing to skip.
+func (g *replicationFixture) fillHoles() {
+	for _, l := range g.live {
+		size := len(l.bytes)
+		copy(l.bytes[size/2:size*3/4], l.bytes)
+	}
 }

@@ -52,12 +52,6 @@ func newHoldFixture(t *testing.T, limit int64) *holdFixture {
 	return h
 }
 
-func helloWithHolds() frame {
-	m := hello()
-	m.AnnouncesResyncs = true
-	return frame{KindHello, m}
-}
-
 func writeFrame(id uint64, off int64, b byte) frame {
 	return frame{KindWrite, &Write{ID: id, Offset: off, Data: bytes.Repeat([]byte{b}, 4096)}}
 }
@@ -122,24 +116,23 @@ func (h *holdFixture) firstByte(t *testing.T) byte {
 // replica is consistent again, a failover keeps the latest writes.
 func TestHoldOfAReplica(t *testing.T) {
 	const old, mixed = 1, 9
-	whole := []frame{helloWithHolds(), writeFrame(1, 0, old), {KindResyncEnd, &ResyncEnd{ID: 1}}}
+	whole := []frame{{KindHello, hello()}, writeFrame(1, 0, old), {KindResyncEnd, &ResyncEnd{ID: 1}}}
 	hold, noKeep := frame{KindResyncBegin, &ResyncBegin{Preserve: true}}, frame{KindResyncBegin, &ResyncBegin{}}
-	interrupted := []frame{helloWithHolds(), hold, writeFrame(1, 0, 5)}
-	inDoubt := []frame{helloWithHolds(), noKeep, writeFrame(1, 0, 5)}
+	interrupted := []frame{{KindHello, hello()}, hold, writeFrame(1, 0, 5)}
+	inDoubt := []frame{{KindHello, hello()}, noKeep, writeFrame(1, 0, 5)}
 	end := frame{KindResyncEnd, &ResyncEnd{ID: 7}}
 	for name, c := range map[string]struct {
 		before [][]frame
 		last   []frame
 		want   byte
 	}{
-		"in a resync":              {[][]frame{whole}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, old},
-		"in the next one":          {[][]frame{whole, interrupted}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, old},
-		"no matter what is doubt":  {[][]frame{whole, interrupted}, []frame{helloWithHolds(), noKeep, writeFrame(1, 0, mixed)}, old},
-		"after it":                 {[][]frame{whole, interrupted}, []frame{helloWithHolds(), writeFrame(1, 0, mixed), end}, mixed},
-		"without one":              {[][]frame{whole}, []frame{helloWithHolds(), writeFrame(1, 0, mixed)}, mixed},
-		"never whole":              {[][]frame{{helloWithHolds(), writeFrame(1, 0, old)}}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, mixed},
-		"in doubt before":          {[][]frame{whole, inDoubt}, []frame{helloWithHolds(), hold, writeFrame(1, 0, mixed)}, mixed},
-		"owner that does not hold": {[][]frame{whole, interrupted}, []frame{{KindHello, hello()}, writeFrame(1, 0, mixed)}, mixed},
+		"in a resync":             {[][]frame{whole}, []frame{{KindHello, hello()}, hold, writeFrame(1, 0, mixed)}, old},
+		"in the next one":         {[][]frame{whole, interrupted}, []frame{{KindHello, hello()}, hold, writeFrame(1, 0, mixed)}, old},
+		"no matter what is doubt": {[][]frame{whole, interrupted}, []frame{{KindHello, hello()}, noKeep, writeFrame(1, 0, mixed)}, old},
+		"after it":                {[][]frame{whole, interrupted}, []frame{{KindHello, hello()}, writeFrame(1, 0, mixed), end}, mixed},
+		"without one":             {[][]frame{whole}, []frame{{KindHello, hello()}, writeFrame(1, 0, mixed)}, mixed},
+		"never whole":             {[][]frame{{frame{KindHello, hello()}, writeFrame(1, 0, old)}}, []frame{{KindHello, hello()}, hold, writeFrame(1, 0, mixed)}, mixed},
+		"in doubt before":         {[][]frame{whole, inDoubt}, []frame{{KindHello, hello()}, hold, writeFrame(1, 0, mixed)}, mixed},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHoldFixture(t, 0)
@@ -195,9 +188,9 @@ func TestHoldIsAbandoned(t *testing.T) {
 			for i := range uint64(16) {
 				fill = append(fill, writeFrame(i+1, int64(i)*4096, 1))
 			}
-			h.runSession(t, append(append([]frame{helloWithHolds()}, fill...), frame{KindResyncEnd, &ResyncEnd{ID: 1}})...)
+			h.runSession(t, append(append([]frame{{KindHello, hello()}}, fill...), frame{KindResyncEnd, &ResyncEnd{ID: 1}})...)
 			h.fail = c.fail
-			frames := []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Preserve: true}}}
+			frames := []frame{{KindHello, hello()}, {KindResyncBegin, &ResyncBegin{Preserve: true}}}
 			for i := range uint64(16) {
 				frames = append(frames, writeFrame(i+1, int64(i)*4096, 2+byte(i)%2))
 			}
@@ -223,14 +216,14 @@ func TestHoldIsAbandoned(t *testing.T) {
 // Writes that wait for a sync of the resync's undo log are applied in order.
 func TestBacklogKeepsTheOrder(t *testing.T) {
 	h := newHoldFixture(t, 0)
-	h.runSession(t, helloWithHolds(), writeFrame(1, 0, 1), frame{KindResyncEnd, &ResyncEnd{ID: 1}})
+	h.runSession(t, frame{KindHello, hello()}, writeFrame(1, 0, 1), frame{KindResyncEnd, &ResyncEnd{ID: 1}})
 	h.fail = func(c durable.FileChange) error {
 		if c.Kind == durable.Sync {
 			time.Sleep(2 * time.Millisecond) // lets more writes queue up
 		}
 		return nil
 	}
-	frames, want := []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Preserve: true}}}, make([]byte, 8)
+	frames, want := []frame{{KindHello, hello()}, {KindResyncBegin, &ResyncBegin{Preserve: true}}}, make([]byte, 8)
 	for id := uint64(1); id < 200; id++ {
 		block := id * 7 % 8
 		want[block] = byte(id)
@@ -311,7 +304,7 @@ func TestWholeBeforeInSync(t *testing.T) {
 // The peer sends keepalive acks during a slow log sync, so the owner does not consider it dead.
 func TestKeepaliveDuringSlowLogSync(t *testing.T) {
 	h := newHoldFixture(t, 0)
-	h.runSession(t, helloWithHolds(), writeFrame(1, 0, 1), frame{KindResyncEnd, &ResyncEnd{ID: 1}})
+	h.runSession(t, frame{KindHello, hello()}, writeFrame(1, 0, 1), frame{KindResyncEnd, &ResyncEnd{ID: 1}})
 	h.fail = func(c durable.FileChange) error {
 		if c.Kind == durable.Sync && strings.HasPrefix(filepath.Base(c.Path), "hold.log") {
 			time.Sleep(5 * keepaliveInterval)
@@ -322,7 +315,7 @@ func TestKeepaliveDuringSlowLogSync(t *testing.T) {
 	served := make(chan error, 1)
 	go func() { served <- h.Serve(context.Background(), peer) }()
 	go func() {
-		for _, f := range []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Preserve: true}}, writeFrame(1, 0, 9)} {
+		for _, f := range []frame{{KindHello, hello()}, {KindResyncBegin, &ResyncBegin{Preserve: true}}, writeFrame(1, 0, 9)} {
 			_ = owner.Send(f.kind, f.body)
 		}
 	}()
@@ -396,8 +389,8 @@ func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 // A replica that stays eligible for failover ends the stream rather than resync without a consistent state.
 func TestRequiredHoldIsNeverAbandoned(t *testing.T) {
 	for name, before := range map[string][]frame{
-		"limit":        {helloWithHolds(), writeFrame(1, 0, 1), {KindResyncEnd, &ResyncEnd{ID: 1}}},
-		"inconsistent": {helloWithHolds(), writeFrame(1, 0, 1)},
+		"limit":        {frame{KindHello, hello()}, writeFrame(1, 0, 1), {KindResyncEnd, &ResyncEnd{ID: 1}}},
+		"inconsistent": {frame{KindHello, hello()}, writeFrame(1, 0, 1)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHoldFixture(t, 1)
@@ -405,7 +398,7 @@ func TestRequiredHoldIsNeverAbandoned(t *testing.T) {
 			owner, peer := pipe()
 			var talking sync.WaitGroup
 			talking.Go(func() {
-				for _, f := range []frame{helloWithHolds(), {KindResyncBegin, &ResyncBegin{Preserve: true, MustPreserve: true}}, writeFrame(1, 0, 9)} {
+				for _, f := range []frame{{KindHello, hello()}, {KindResyncBegin, &ResyncBegin{Preserve: true, MustPreserve: true}}, writeFrame(1, 0, 9)} {
 					_ = owner.Send(f.kind, f.body) // the replica may have ended the stream
 				}
 			})

@@ -90,13 +90,9 @@ type link struct {
 	mismatch bool                // Verify confirmed a difference
 }
 
-// ReplicaInfo is what the peer reports about its replica before a stream opens. The zero value
-// describes a peer that reports nothing.
+// ReplicaInfo is what the peer reports about its replica before a stream opens.
 type ReplicaInfo struct {
-	Replica       []byte // the replica's identity
-	SupportsHold  bool   // the peer accepts the messages that start and end a resync
-	SupportsHoles bool   // the peer answers HoleMapRequest
-	SupportsFlush bool   // the peer accepts Flush
+	Replica []byte // the replica's identity
 	// IsEligible is the owner's addition: the replica is not outdated, and the guest does not run until the resync is
 	// complete. A failover meanwhile must find the content from before the resync.
 	IsEligible bool
@@ -200,12 +196,10 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer ReplicaInf
 		return nil, fmt.Errorf("attach a replication link to %s: %w", r.opts.Guest, err)
 	}
 	hello := &Hello{
-		Guest:            r.opts.Guest,
-		Epoch:            r.opts.Epoch,
-		Replica:          peer.Replica,
-		AnnouncesResyncs: peer.SupportsHold,
-		Flushes:          peer.SupportsFlush,
-		Generation:       match.Generation,
+		Guest:      r.opts.Guest,
+		Epoch:      r.opts.Epoch,
+		Replica:    peer.Replica,
+		Generation: match.Generation,
 	}
 	for _, d := range r.opts.Disks {
 		hello.Disks = append(hello.Disks, DiskInfo{Name: d.Name, Size: d.Size})
@@ -213,9 +207,7 @@ func (r *Replicator) install(ctx context.Context, stream Stream, peer ReplicaInf
 	l.lastHeard = time.Now()
 	l.began = l.lastHeard
 	l.push(frame{KindHello, hello})
-	if peer.SupportsFlush { // a barrier may have been lost with the previous link
-		l.push(frame{KindFlush, &Flush{ID: l.expectAck(l.began).id, Barrier: true}})
-	}
+	l.push(frame{KindFlush, &Flush{ID: l.expectAck(l.began).id, Barrier: true}}) // a barrier may have been lost with the previous link
 	if r.bitmap.dirtyBytes > 0 {
 		l.beginHold(ResyncBegin{Preserve: peer.IsEligible || r.outdated && !r.maybeInconsistent, MustPreserve: peer.IsEligible})
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"vmctl/ha/wire"
+	"vmctl/node/protocol"
 	"vmctl/node/replication/undo"
 )
 
@@ -28,7 +29,7 @@ const (
 	KindHoleReply
 	KindGenerationProposal // from the owner: a ledger.DataGenerationProposal
 	KindGenerationAccepted // the reply to KindGenerationProposal
-	KindFlush              // from the owner, if ReplicaInfo.SupportsFlush is set
+	KindFlush              // from the owner
 )
 
 // Stream is an ordered connection between owner and peer, such as a wire.Conn. Close must unblock
@@ -59,16 +60,14 @@ type DiskInfo struct {
 }
 
 // Hello is the owner's first message on a disk replication stream. Replica is the content ID that
-// the owner expects the replica to have, or empty to accept any. AnnouncesResyncs is set if the owner
-// sends ResyncBegin and ResyncEnd, which the previous release does not.
+// the owner expects the replica to have, or empty to accept any.
 type Hello struct {
-	Guest            string
-	Epoch            uint64
-	Disks            []DiskInfo
-	Replica          []byte `msgpack:",omitempty"`
-	AnnouncesResyncs bool   `msgpack:"Holds,omitempty"`
-	// Flushes is set if the owner forwards the guest's flushes. Otherwise the peer acknowledges only durable writes.
-	Flushes bool `msgpack:",omitempty"`
+	protocol.MirrorFlags
+
+	Guest   string
+	Epoch   uint64
+	Disks   []DiskInfo
+	Replica []byte `msgpack:",omitempty"`
 	// Generation is the ID of the last state that both hosts flushed and recorded in their ledgers,
 	// or empty if the ledgers have no ID in common.
 	Generation string `msgpack:",omitempty"`

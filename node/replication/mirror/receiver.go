@@ -272,11 +272,6 @@ func (r *Receiver) admit(stream Stream, hello Hello) (_ []*undo.Disk, streamID, 
 			return nil, 0, 0, err
 		}
 	}
-	if !hello.AnnouncesResyncs { // an older owner never announces the end of a resync
-		if err := r.dropHold(); err != nil {
-			return nil, 0, 0, err
-		}
-	}
 	r.epoch, r.syncs.failure = hello.Epoch, nil
 	r.streamID++
 	if r.stream != nil {
@@ -325,11 +320,6 @@ func (r *Receiver) setMark(sequence uint64) error {
 // no more input is buffered, it sends the ack itself, which is faster than waking ackLoop.
 func (s *session) markApplied(id uint64) error {
 	s.applied.Store(id)
-	if s.writeThrough {
-		s.syncWanted.Store(true)
-		s.wakeSyncLoop()
-		return nil
-	}
 	if buffered, ok := s.stream.(interface{ Buffered() int }); ok && buffered.Buffered() == 0 {
 		return s.sendAck(false)
 	}
@@ -351,9 +341,6 @@ func (s *session) sendAck(force bool) error {
 	defer s.ackMu.Unlock()
 	synced := s.synced.Load() // before applied, which it must not exceed
 	id := s.applied.Load()
-	if s.writeThrough {
-		id = synced
-	}
 	if id <= s.lastAcked && !force {
 		return nil
 	}

@@ -31,7 +31,7 @@ func newReceiver(t testing.TB) (*Receiver, *undo.Disk) {
 }
 
 func hello() *Hello {
-	return &Hello{Guest: "g", Epoch: 3, Flushes: true, Disks: []DiskInfo{{Name: "d", Size: replicaSize}}}
+	return &Hello{Guest: "g", Epoch: 3, Disks: []DiskInfo{{Name: "d", Size: replicaSize}}}
 }
 
 // sendFrames sends messages to a receiver. It returns the text of the last failure that the

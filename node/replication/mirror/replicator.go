@@ -133,7 +133,6 @@ type State struct {
 	Dirty                int64     // bytes that may differ, rounded up to chunks
 	UnacknowledgedWrites int       // guest writes that are not acknowledged yet
 	ResyncStartedAt      time.Time // start of the current resync
-	PeerIgnoresFlushes   bool      // the peer is connected, and runs a release that does not pass flushes to its drive
 }
 
 // ResyncTimeLeft estimates the time left in the resync from its average rate. It returns 0 if there
@@ -317,7 +316,6 @@ func (r *Replicator) state() State {
 		s.Phase = l.phase()
 		s.Compared, s.Total, s.Full, s.Sent, s.ResyncStartedAt = l.resyncBytes-r.bitmap.dirtyBytes, l.resyncBytes, l.full, l.sent, l.began
 		s.SkippedHoleBytes, s.FullResyncReason = l.skipped, l.reason
-		s.PeerIgnoresFlushes = !l.peer.SupportsFlush
 	}
 	return s
 }

@@ -405,7 +405,6 @@ func TestSilentOwnerIsLeft(t *testing.T) {
 					}
 				}()
 				greeting := hello()
-				greeting.AnnouncesResyncs = true
 				must(t, owner.Send(KindHello, greeting))
 				must(t, owner.Send(KindWrite, &Write{ID: 1, Data: []byte("written")}))
 				time.Sleep(c.gone)

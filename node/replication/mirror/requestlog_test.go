@@ -94,7 +94,7 @@ func (g *loggedGuest) attach() {
 	var ends sync.WaitGroup
 	ends.Go(func() { _ = receiver.Serve(context.Background(), far) })
 	ends.Go(func() {
-		_ = g.owner.AttachStream(context.Background(), near, ReplicaInfo{SupportsHold: true, SupportsFlush: true})
+		_ = g.owner.AttachStream(context.Background(), near, ReplicaInfo{})
 	})
 	g.t.Cleanup(func() { near.Close(); ends.Wait(); replica.Close() })
 	eventually(g.t, "the resync", func() bool { return g.owner.State().Phase == InSync })

@@ -37,7 +37,6 @@ type session struct {
 	syncWake           chan struct{} // wakes syncLoop
 	syncWanted         atomic.Bool   // the owner waits for a sync that has not begun
 	synced             atomic.Uint64 // ID of the last durable frame
-	writeThrough       bool          // the owner forwards no flushes, so only durable frames are acknowledged
 }
 
 // Serve applies the owner's frames until the stream fails, ctx is canceled, Stop is called or a
@@ -58,7 +57,6 @@ func (r *Receiver) Serve(ctx context.Context, stream Stream) error {
 		defer r.endSession()
 		r.lastFrame.Store(time.Now().UnixNano())
 		r.log.Info("replication stream from the owner started", "epoch", hello.Epoch)
-		s.writeThrough = !hello.Flushes
 		err = s.run(ctx)
 		r.endStream(s.streamID)
 	}

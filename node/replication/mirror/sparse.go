@@ -37,7 +37,7 @@ func (l *link) skipHoles(sources *sources) {
 func (l *link) skipShareOfHoles(sources *sources, share int64) {
 	r := l.r
 	for disk, d := range r.opts.Disks {
-		for off := share * holeWindow; off < d.Size && l.ctx.Err() == nil && l.peer.SupportsHoles; off += holeLookups * holeWindow {
+		for off := share * holeWindow; off < d.Size && l.ctx.Err() == nil; off += holeLookups * holeWindow {
 			r.mu.Lock()
 			pending, requeues := r.bitmap.dirtyBytesIn(disk, off, holeWindow), l.requeues
 			r.mu.Unlock()
@@ -59,9 +59,6 @@ func (l *link) skipShareOfHoles(sources *sources, share int64) {
 // commonHoles returns the complete chunks that are holes on both hosts, within holeWindow bytes
 // from off. After an error the result is incomplete.
 func (l *link) commonHoles(ctx context.Context, sources *sources, disk int, off int64) (common []sparse.Range) {
-	if !l.peer.SupportsHoles {
-		return nil
-	}
 	size := l.r.opts.Disks[disk].Size
 	window := sparse.Between(off, min(off+holeWindow, size))
 	ours := sources.holes(ctx, disk, window)

@@ -30,7 +30,7 @@ func TestHoleLookupsOverlap(t *testing.T) {
 		replica, err := undo.Open(filepath.Join(g.dir, "large"), windows*holeWindow)
 		must(t, err)
 		defer replica.Close()
-		g.replicas[names[0]], g.reportsHoles = replica, true
+		g.replicas[names[0]] = replica
 		g.openIdentity("boot")
 		g.attach()
 		time.Sleep(windows / 2 * time.Millisecond)

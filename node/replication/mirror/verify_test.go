@@ -19,6 +19,7 @@ func newVerifyRig(t *testing.T) (*replicationFixture, *connection) {
 	t.Helper()
 	// Long timeouts keep the link up on a busy machine.
 	g := newRig(t, verifySize, func(o *Options) { o.AckTimeout, o.MaxWriteStall = 20*time.Second, time.Minute })
+	g.fillHoles()
 	g.owner.forwardDelay = 50 * time.Millisecond
 	return g, g.attachAndSync(t)
 }

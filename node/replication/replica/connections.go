@@ -11,7 +11,7 @@ import (
 
 // connectionsToSend returns how many bytes of list the peer has already, and the remaining bytes.
 func (s *Sender) connectionsToSend(list []byte) (kept int, rest []byte) {
-	if len(list) == 0 || !s.peerExtendsConnections {
+	if len(list) == 0 {
 		return 0, list
 	}
 	if bytes.HasPrefix(list, s.sentConnections) {

@@ -19,36 +19,28 @@ func (s *source) sendWith(connections, output []byte) error {
 }
 
 // TestConnections checks that Promote returns both the guest's TCP connections that the checkpoint
-// lists and those that the owner has reported since. The owner sends no such report to a peer that
-// does not support it.
+// lists and those that the owner has reported since.
 func TestConnections(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 6, 3, cfg.Disks.(testDisks))
 	r := mustOpen(t, cfg)
 	src.attach(r)
-	send := func(accepts bool, text string) {
-		if !src.sender.peerAcceptsConnections {
-			t.Fatal("the replica does not advertise support for connection lists")
-		}
-		src.sender.peerAcceptsConnections = accepts
+	send := func(text string) {
 		if err := src.sender.SendGuestNetworkConnections(t.Context(), []byte(text)); err != nil {
 			t.Fatal(err)
 		}
-		src.sender.peerAcceptsConnections = true
 	}
 	if err := src.sendWith([]byte("then "), nil); err != nil {
 		t.Fatal(err)
 	}
-	send(true, "then since")
-	send(false, "nothing")
-	send(true, "then since") // the replica reads this only after it has handled the first
+	send("then since")
+	send("then since") // the replica reads this only after it has handled the first
 	if c, err := r.Promote(t.Context(), 4); err != nil || string(c.Connections) != "then then since" || !c.OutputBuffered {
 		t.Errorf("got connections %q, output buffered: %t, %v", c.Connections, c.OutputBuffered, err)
 	}
 }
 
-// TestConnectionsTravelAsTheyChange checks the bytes of each checkpoint's list, also on a new stream
-// and for a peer of release 0.3.0.
+// TestConnectionsTravelAsTheyChange checks the bytes of each checkpoint's list, also on a new stream.
 func TestConnectionsTravelAsTheyChange(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 6, 3, cfg.Disks.(testDisks))
@@ -78,11 +70,6 @@ func TestConnectionsTravelAsTheyChange(t *testing.T) {
 	expect("another list", list[1:], len(list)-1)
 	attach()
 	expect("a new stream", list, len(list))
-	src.sender.peerExtendsConnections = false
-	if expect("an older peer", list, len(list)); sent.Output != nil {
-		t.Error("an older peer is sent output that it cannot use")
-	}
-	src.sender.peerExtendsConnections = true
 	expect("a longer list again", longer, len("more"))
 	if c, err := r.Promote(t.Context(), 4); err != nil || !bytes.Equal(c.Connections, longer) {
 		t.Errorf("the replica has %d bytes of connections, want %d: %v", len(c.Connections), len(longer), err)

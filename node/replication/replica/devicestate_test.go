@@ -8,34 +8,33 @@ import (
 	"testing"
 )
 
-// TestCompressState checks for each kind of peer that device state survives a round trip, and that
+// TestCompressState checks that device state survives a round trip, and that
 // damaged or oversized data is rejected.
 func TestCompressState(t *testing.T) {
 	noise := make([]byte, 5000)
 	_, _ = rand.Read(noise)
-	for _, s := range []*Sender{{peerAcceptsCompressedState: true}, {peerAcceptsLines: true}} {
-		for _, blob := range [][]byte{{1}, noise, bytes.Repeat([]byte{1, 0, 0, 0}, 50_000)} {
-			var end endMessage
-			small := bytes.Clone(s.compressState(blob, &end))
-			if len(small) > min(len(blob), 5000)+16 {
-				t.Errorf("%d bytes became %d", len(blob), len(small))
-			}
-			if back, err := decompressState(small, &end); err != nil || !bytes.Equal(back, blob) || !hasSum(back, end.BlobSum) {
-				t.Errorf("%d bytes were unpacked to %d, %v", len(blob), len(back), err)
-			}
-			small[len(small)/2] ^= 1
-			if back, err := decompressState(small, &end); err == nil && hasSum(back, end.BlobSum) {
-				t.Error("the corruption was not detected")
-			}
-		}
+	s := new(Sender)
+	for _, blob := range [][]byte{{1}, noise, bytes.Repeat([]byte{1, 0, 0, 0}, 50_000)} {
 		var end endMessage
-		if _, err := decompressState(s.compressState(make([]byte, maxBlob+1<<20), &end), &end); err == nil {
-			t.Errorf("a device state of more than %d bytes was unpacked", maxBlob)
+		small := bytes.Clone(s.compressState(blob, &end))
+		if len(small) > min(len(blob), 5000)+16 {
+			t.Errorf("%d bytes became %d", len(blob), len(small))
 		}
+		if back, err := decompressState(small, &end); err != nil || !bytes.Equal(back, blob) || !hasSum(back, end.BlobSum) {
+			t.Errorf("%d bytes were unpacked to %d, %v", len(blob), len(back), err)
+		}
+		small[len(small)/2] ^= 1
+		if back, err := decompressState(small, &end); err == nil && hasSum(back, end.BlobSum) {
+			t.Error("the corruption was not detected")
+		}
+	}
+	var end endMessage
+	if _, err := decompressState(s.compressState(make([]byte, maxBlob+1<<20), &end), &end); err == nil {
+		t.Errorf("a device state of more than %d bytes was unpacked", maxBlob)
 	}
 }
 
-// TestDurableRecordHasOnlySHA256 checks what an older release needs in order to open the replica.
+// TestDurableRecordHasOnlySHA256 pins the stored format.
 func TestDurableRecordHasOnlySHA256(t *testing.T) {
 	cfg := configIn(t, t.TempDir())
 	src := newSource(t, 1, 3, cfg.Disks.(testDisks))
@@ -52,29 +51,5 @@ func TestDurableRecordHasOnlySHA256(t *testing.T) {
 	}
 	if !bytes.Equal(rec.Commit.End.BlobSum, sha256Sum(rec.Commit.BlobData)) {
 		t.Errorf("the device state has the sum %x", rec.Commit.End.BlobSum)
-	}
-}
-
-// TestOlderPeerGetsUncompressedState checks that device state is sent uncompressed to a peer that
-// does not announce AcceptsCompressedState.
-func TestOlderPeerGetsUncompressedState(t *testing.T) {
-	cfg := configIn(t, t.TempDir())
-	src := newSource(t, 1, 3, cfg.Disks.(testDisks))
-	r := mustOpen(t, cfg)
-	src.attach(r)
-	if _, sent := src.mustCheckpoint(); sent.DeviceStateBytes >= len(deviceStateOf(1)) {
-		t.Errorf("%d bytes of %d are sent", sent.DeviceStateBytes, len(deviceStateOf(1)))
-	}
-	src.sender.peerAcceptsCompressedState, src.sender.peerAcceptsLines = false, false
-	for range 2 {
-		if n, sent := src.mustCheckpoint(); sent.DeviceStateBytes != len(deviceStateOf(n)) {
-			t.Errorf("%d bytes of %d are sent", sent.DeviceStateBytes, len(deviceStateOf(n)))
-		}
-	}
-	if err := r.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if n := verify(t, cfg, src.ramAtPause, 4); n != 3 {
-		t.Errorf("promoted checkpoint %d, want 3", n)
 	}
 }

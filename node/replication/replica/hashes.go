@@ -45,13 +45,8 @@ type RAMCompareResult struct {
 }
 
 // CompareRAM checks one batch of the replica's RAM against what was sent to it, starting at the
-// given block (0 for the first batch). Differing pages are sent with the next checkpoint. Nothing
-// is compared if the peer runs an older vmctl (release 0.2.0), which cannot list its page
-// hashes.
+// given block (0 for the first batch). Differing pages are sent with the next checkpoint.
 func (s *Sender) CompareRAM(ctx context.Context, firstBlock uint64) (result RAMCompareResult, err error) {
-	if !s.peerAcceptsPrecopy {
-		return RAMCompareResult{ReachedEnd: true}, nil
-	}
 	if s.stream == nil || s.root == 0 || s.precopyTransfer != nil || s.peerHasStalePrecopy {
 		return result, ErrCompareUnavailable
 	}

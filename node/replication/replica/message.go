@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/node/protocol"
 	"vmctl/vm/memory"
 )
 
@@ -33,9 +34,10 @@ type Stream interface {
 	Close() error
 }
 
-// ReceiverHandshake is the receiver's first message. It describes the replica's state and
-// capabilities. Older releases omit the omitempty fields.
+// ReceiverHandshake is the receiver's first message. It describes the replica's state.
 type ReceiverHandshake struct {
+	protocol.CheckpointFlags
+
 	Floor    uint64 `msgpack:"floor"`    // lowest ownership epoch that the replica accepts
 	Epoch    uint64 `msgpack:"epoch"`    // epoch of the committed checkpoint; 0 if there is none
 	Sequence uint64 `msgpack:"sequence"` // sequence of the committed checkpoint
@@ -46,25 +48,7 @@ type ReceiverHandshake struct {
 	// SpaceForImage is how many bytes of memory the receiver has for a full copy of guest RAM if it discards
 	// its current copy, or 0 if that is unknown.
 	SpaceForImage int64 `msgpack:"room,omitempty"`
-	// AcceptsConnections means that the receiver accepts KindGuestConnections frames.
-	AcceptsConnections bool `msgpack:"listens,omitempty"`
-	// AcceptsConnectionDeltas means that the receiver accepts a connection list as an addition to the previous one,
-	// and buffered output with a checkpoint. Release 0.3.0 does not set it.
-	AcceptsConnectionDeltas bool `msgpack:"extends,omitempty"`
-	// AcceptsCompressedState means that the receiver accepts compressed device state.
-	AcceptsCompressedState bool `msgpack:"unpacks,omitempty"`
-	// AcceptsS2 means that the receiver accepts pages compressed with S2.
-	AcceptsS2 bool `msgpack:"quick,omitempty"`
-	// AcceptsFullPrecopy means that the receiver accepts pre-copy data for a full memory image.
-	AcceptsFullPrecopy bool `msgpack:"drafts,omitempty"`
-	// AcceptsPrecopy means that the receiver answers KindListHashes and also accepts pre-copy data for
-	// incremental checkpoints. It also accepts several passes, and new pre-copy
-	// data that replaces earlier data. An older vmctl (release 0.2.0) does not set it.
-	AcceptsPrecopy bool `msgpack:"precopy,omitempty"`
-	// AcceptsChangedLines means that the receiver accepts the changed lines of pages, and device state with S2 and XXH3.
-	// Release 0.3.0 does not set it.
-	AcceptsChangedLines bool `msgpack:"lines,omitempty"`
-	// RAMSize and Spec describe the committed checkpoint. They are sent only together with AcceptsPrecopy.
+	// RAMSize and Spec describe the committed checkpoint.
 	RAMSize int64  `msgpack:"ram_size,omitempty"`
 	Spec    []byte `msgpack:"spec,omitempty"`
 }
@@ -82,7 +66,7 @@ type beginMessage struct {
 	// MaxImageSize is the maximum size of a full image in bytes, or 0 if unspecified.
 	MaxImageSize int64 `msgpack:"needs,omitempty"`
 	// Outdated means that the replica is outdated, so its current image may be discarded to make
-	// space for this checkpoint. Older releases do not set it, so nothing is discarded for them.
+	// space for this checkpoint.
 	Outdated bool `msgpack:"outdated,omitempty"`
 	// Connections lists the guest's open network connections; see package vm/network. Older
 	// releases do not send it.
@@ -94,12 +78,11 @@ type beginMessage struct {
 	network networkState // set by the receiver
 	// OutputAwaitsCommit means that the guest's buffered network output is waiting for the acknowledgement.
 	// The commit need not survive a reboot of the peer, because the checkpoint's RAM would not.
-	// Older releases commit durably anyway.
 	OutputAwaitsCommit bool `msgpack:"awaited,omitempty"`
 	// BuffersOutput means that the guest's network output after this checkpoint is buffered until the next
 	// checkpoint.
 	BuffersOutput bool `msgpack:"held,omitempty"`
-	// Round marks a pre-copy round of a guest whose disks must not be rolled back. Older releases do not set it.
+	// Round marks a pre-copy round of a guest whose disks must not be rolled back.
 	Round bool `msgpack:"round,omitempty"`
 	// ClockLag is how far the guest's clock had fallen behind at this checkpoint because of earlier
 	// pauses.
@@ -162,10 +145,7 @@ type endMessage struct {
 	Zeros    uint64 `msgpack:"zeros"`
 	Checksum uint64 `msgpack:"checksum"` // memory.ChunkStreamChecksum over the chunks
 	BlobSum  []byte `msgpack:"blob_sum"` // SHA-256 or XXH3-128 of the uncompressed device state
-	// CompressedZstd means that the device state was sent compressed. It may be set only if the receiver
-	// has set ReceiverHandshake.AcceptsCompressedState.
-	CompressedZstd bool `msgpack:"packed,omitempty"`
-	// CompressedS2 is like CompressedZstd, for S2 instead of zstd. It needs ReceiverHandshake.AcceptsChangedLines.
+	// CompressedS2 means that the device state is compressed, as it is on the wire.
 	CompressedS2 bool `msgpack:"packed_s2,omitempty"`
 }
 
@@ -181,7 +161,7 @@ type invalidationMessage struct {
 type ackMessage struct {
 	Epoch    uint64 `msgpack:"epoch"`
 	Sequence uint64 `msgpack:"sequence"`
-	// DriveWait is how long the commit has waited for the disks. Release 0.4.0 does not set it.
+	// DriveWait is how long the commit has waited for the disks.
 	DriveWait time.Duration `msgpack:"drive_wait,omitempty"`
 }
 

@@ -53,23 +53,8 @@ func (s *Sender) CheckPeerHasSpaceForRAM(ctx context.Context, replicaOutdated bo
 // IsNextCheckpointFull reports whether the next checkpoint is a full image.
 func (s *Sender) IsNextCheckpointFull() bool { return s.root == 0 }
 
-// CanSendPreCopy reports whether the peer accepts the buffered pages as pre-copy data. An older
-// vmctl (release 0.2.0) accepts pre-copy data only for a full image, and only slightly more than
-// one pass of it.
-func (s *Sender) CanSendPreCopy() bool {
-	return s.stream != nil && (s.peerAcceptsPrecopy || s.peerAcceptsFullPrecopy && s.root == 0 && !s.precopyExceedsRAM())
-}
-
-// FallBackToFullImage makes the next checkpoint carry all RAM instead of only the changed pages,
-// and reports whether it did so. This helps with an older peer that accepts pre-copy data only for
-// such full images.
-func (s *Sender) FallBackToFullImage() (fellBack bool) {
-	if !s.peerAcceptsFullPrecopy || s.root == 0 {
-		return false
-	}
-	s.resetToFull()
-	return true
-}
+// CanSendPreCopy reports whether there is a stream for pre-copy data.
+func (s *Sender) CanSendPreCopy() bool { return s.stream != nil }
 
 // DropRepeatedPreCopy starts a delta afresh if at least half of its pre-copy data is superseded. Call it when
 // pre-copy has not converged. The data of such attempts would otherwise pile up on the peer until it exceeds the

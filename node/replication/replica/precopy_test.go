@@ -198,29 +198,6 @@ func TestEndlessPrecopy(t *testing.T) {
 	}
 }
 
-// TestPrecopyWithOlderPeer checks that a peer on release 0.2.0 receives no pre-copy data that it
-// would refuse.
-func TestPrecopyWithOlderPeer(t *testing.T) {
-	cfg, src, r, _ := startPrecopy(t, 1)
-	src.sender.peerAcceptsPrecopy = false
-	src.dirtyPages(4 * ramPages)
-	if src.fill(ramBytes); src.sender.CanSendPreCopy() {
-		t.Error("pre-copy may exceed the guest's memory size")
-	}
-	src.mustCheckpoint()
-	if src.sender.CanSendPreCopy() {
-		t.Error("pre-copy of a delta is allowed with an older peer")
-	}
-	if !src.sender.FallBackToFullImage() || src.sender.FallBackToFullImage() {
-		t.Error("a delta that outgrows the buffer must fall back to a full image exactly once")
-	}
-	if err := src.precopy(); err != nil {
-		t.Fatal(err)
-	}
-	n, _ := src.mustCheckpoint()
-	requireCheckpoint(t, cfg, src, r, n)
-}
-
 // TestNewAgentBuildsOnTheReplica checks that a new agent sends only the pages that differ from the
 // replica, and that a late checkpoint from the old agent is refused.
 func TestNewAgentBuildsOnTheReplica(t *testing.T) {

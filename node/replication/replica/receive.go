@@ -87,18 +87,11 @@ func (r *Replica) ready(ctx context.Context) (ReceiverHandshake, error) {
 		return ReceiverHandshake{}, err
 	}
 	ready := ReceiverHandshake{
-		Floor:                   r.floor.Load(),
-		Newest:                  r.highestStarted.Epoch,
-		Highest:                 r.highestStarted.Sequence,
-		HasRAM:                  r.hasMemory,
-		SpaceForImage:           r.spaceForImage(),
-		AcceptsConnections:      true,
-		AcceptsConnectionDeltas: true,
-		AcceptsCompressedState:  true,
-		AcceptsS2:               true,
-		AcceptsFullPrecopy:      true,
-		AcceptsPrecopy:          true,
-		AcceptsChangedLines:     true,
+		Floor:         r.floor.Load(),
+		Newest:        r.highestStarted.Epoch,
+		Highest:       r.highestStarted.Sequence,
+		HasRAM:        r.hasMemory,
+		SpaceForImage: r.spaceForImage(),
 	}
 	observe := func(epoch, sequence uint64) {
 		if (beginMessage{Epoch: ready.Newest, Sequence: ready.Highest}).isBefore(epoch, sequence) {

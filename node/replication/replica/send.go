@@ -122,7 +122,7 @@ func (s *Sender) send(ctx context.Context, out OutgoingCheckpoint) (SendStats, e
 // SendGuestNetworkConnections sends the guest's open connections to the peer. Call it between
 // checkpoints.
 func (s *Sender) SendGuestNetworkConnections(ctx context.Context, connections []byte) error {
-	if s.stream == nil || !s.peerAcceptsConnections {
+	if s.stream == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.AckTimeout)
@@ -157,9 +157,7 @@ func (s *Sender) offerEmptyImage(b beginMessage) error {
 func (s *Sender) transmit(ctx context.Context, out OutgoingCheckpoint, flow *transfer) (stateBytes int, err error) {
 	b := flow.begin
 	b.ConnectionsPrefix, b.Connections = s.connectionsToSend(out.Connections)
-	if s.peerExtendsConnections {
-		b.Output = out.Output
-	}
+	b.Output = out.Output
 	if err := s.sendBegin(b); err != nil {
 		return 0, err
 	}
@@ -185,7 +183,7 @@ func (s *Sender) transmit(ctx context.Context, out OutgoingCheckpoint, flow *tra
 
 // sendBegin writes the first frame of a checkpoint or of its pre-copy data.
 func (s *Sender) sendBegin(b beginMessage) error {
-	if b.Base == 0 && s.peerAcceptsS2 {
+	if b.Base == 0 {
 		s.compression.startCompressed()
 	}
 	s.compression.begin(time.Now())
@@ -198,7 +196,7 @@ func (s *Sender) sendPages(ctx context.Context, flow *transfer, buffer *memory.D
 	b := flow.begin
 	s.unconfirmed.Merge(buffer.Pages())
 	defer buffer.Reset()
-	options := memory.EncodeOptions{ShouldCompress: s.shouldCompress, UseS2: s.useFastCodec, ChangedLines: s.peerAcceptsLines && b.Base != 0}
+	options := memory.EncodeOptions{ShouldCompress: s.shouldCompress, UseS2: s.useFastCodec, ChangedLines: b.Base != 0}
 	sum, err := memory.Encode(ctx, buffer, options,
 		func(chunk memory.Chunk) error {
 			m := chunkMessage{Epoch: b.Epoch, Sequence: b.Sequence, Index: flow.Chunks, Data: chunk}
@@ -235,7 +233,7 @@ func (s *Sender) shouldCompress() bool {
 }
 
 // useFastCodec reports whether to compress with S2, which favours speed over size.
-func (s *Sender) useFastCodec() bool { return s.peerAcceptsS2 && !s.compression.isLinkSlow() }
+func (s *Sender) useFastCodec() bool { return !s.compression.isLinkSlow() }
 
 // refusedError distinguishes a refusal by the peer from a broken link.
 type refusedError struct{ error }

@@ -51,28 +51,21 @@ type Sender struct {
 	root        uint64          // sequence of the last checkpoint that carried all RAM; 0 if the next one must
 	// lastSequence is the last sequence number issued. It is atomic because a snapshot may request
 	// a number while another goroutine invalidates the checkpoints.
-	lastSequence               atomic.Uint64
-	peerHighest                uint64        // highest sequence that the peer has seen
-	peerSpace                  int64         // bytes that the peer has for a full image; 0 if unknown
-	peerAcceptsConnections     bool          // the peer accepts lists of the guest's open network connections
-	peerExtendsConnections     bool          // see ReceiverHandshake.AcceptsConnectionDeltas
-	sentConnections            []byte        // see connectionsToSend
-	peerAcceptsCompressedState bool          // the peer accepts compressed device state
-	peerAcceptsS2              bool          // the peer accepts pages compressed with S2
-	peerAcceptsFullPrecopy     bool          // the peer accepts pre-copy data before a checkpoint that carries all RAM
-	peerAcceptsPrecopy         bool          // the peer accepts pre-copy data before any checkpoint
-	peerAcceptsLines           bool          // see ReceiverHandshake.AcceptsChangedLines
-	compressedState            []byte        // buffer of compressState
-	peerHasImage               bool          // the peer keeps its current image while a new full image arrives
-	fullImageSize              int64         // size of the next full image, once it is known to fit on the peer
-	wantFull                   bool          // an incremental checkpoint was refused or grew too large, so all RAM must be sent
-	precopyTransfer            *transfer     // pre-copy transfer for the next checkpoint; nil if there is none
-	peerHasStalePrecopy        bool          // the peer still holds abandoned pre-copy data
-	idleTimer                  *time.Timer   // progress timeout of the current transfer
-	peerDriveWait              time.Duration // from the last acknowledgement
-	compression                compressionTuner
-	limiter                    rateLimiter
-	progress                   progress
+	lastSequence        atomic.Uint64
+	peerHighest         uint64        // highest sequence that the peer has seen
+	peerSpace           int64         // bytes that the peer has for a full image; 0 if unknown
+	sentConnections     []byte        // see connectionsToSend
+	compressedState     []byte        // buffer of compressState
+	peerHasImage        bool          // the peer keeps its current image while a new full image arrives
+	fullImageSize       int64         // size of the next full image, once it is known to fit on the peer
+	wantFull            bool          // an incremental checkpoint was refused or grew too large, so all RAM must be sent
+	precopyTransfer     *transfer     // pre-copy transfer for the next checkpoint; nil if there is none
+	peerHasStalePrecopy bool          // the peer still holds abandoned pre-copy data
+	idleTimer           *time.Timer   // progress timeout of the current transfer
+	peerDriveWait       time.Duration // from the last acknowledgement
+	compression         compressionTuner
+	limiter             rateLimiter
+	progress            progress
 }
 
 // OutgoingCheckpoint describes a checkpoint to send. Its RAM pages are in the Copier's buffer or
@@ -153,12 +146,10 @@ func (s *Sender) Attach(ctx context.Context, stream Stream) (ReceiverHandshake, 
 			max(ready.Floor, ready.Epoch), s.cfg.Epoch, errStaleEpoch)
 	}
 	s.reconcile(ready)
-	s.peerSpace, s.peerAcceptsConnections = ready.SpaceForImage, ready.AcceptsConnections
-	s.peerAcceptsCompressedState, s.peerAcceptsS2 = ready.AcceptsCompressedState, ready.AcceptsS2
-	s.peerAcceptsFullPrecopy, s.peerAcceptsPrecopy, s.peerHasImage, s.fullImageSize = ready.AcceptsFullPrecopy, ready.AcceptsPrecopy, ready.HasRAM, 0
-	s.peerAcceptsLines, s.peerExtendsConnections, s.sentConnections = ready.AcceptsChangedLines, ready.AcceptsConnectionDeltas, nil
+	s.peerSpace, s.peerHasImage = ready.SpaceForImage, ready.HasRAM
+	s.fullImageSize, s.sentConnections = 0, nil
 	fits := ready.Epoch == s.cfg.Epoch && ready.HasRAM && ready.RAMSize == s.cfg.RAMCopier.Image().Size() && bytes.Equal(ready.Spec, s.cfg.SpecHash)
-	if s.root == 0 && s.peerAcceptsPrecopy && fits && !s.wantFull {
+	if s.root == 0 && fits && !s.wantFull {
 		s.resetToFull()
 		return ready, s.adopt(ctx, ready)
 	}

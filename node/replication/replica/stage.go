@@ -165,7 +165,8 @@ func (s *staged) verify(end *endMessage) error {
 	if err != nil {
 		return fmt.Errorf("device state of %d bytes: %w: %w", len(s.blob), errDamaged, err)
 	}
-	if s.blob, end.CompressedZstd, end.CompressedS2 = blob, false, false; !hasSum(s.blob, end.BlobSum) {
+	s.blob, end.CompressedS2 = blob, false
+	if !hasSum(s.blob, end.BlobSum) {
 		return fmt.Errorf("device state of %d bytes: %w", len(s.blob), errDamaged)
 	}
 	return nil

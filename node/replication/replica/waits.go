@@ -10,7 +10,7 @@ import (
 type SendWaits struct {
 	Link      time.Duration
 	PeerCPU   time.Duration
-	PeerDrive time.Duration // release 0.4.0 does not report it, so that it counts as PeerCPU
+	PeerDrive time.Duration
 }
 
 // observedStream is a Stream that can tell a slow network from a slow receiver. wire.Conn implements it.

@@ -35,10 +35,15 @@ func (n *Agent) PeerInfo() cluster.NodeInfo { return n.Peers.Info(n.Peer.Node) }
 // SetPeerInfo makes the peer advertise info from now on, as a smaller host or an older release would.
 func (n *Agent) SetPeerInfo(info cluster.NodeInfo) {
 	n.T.Helper()
-	n.Site.mu.Lock()
-	n.Peer.pretendedInfo = &info
-	n.Site.mu.Unlock()
+	n.Peer.PretendInfo(info)
 	n.SyncFromPeer()
+}
+
+// PretendInfo makes this node advertise info from now on.
+func (n *Agent) PretendInfo(info cluster.NodeInfo) {
+	n.Site.mu.Lock()
+	defer n.Site.mu.Unlock()
+	n.pretendedInfo = &info
 }
 
 // LosePeer cuts the peer's power, and lets a minute pass.

@@ -66,7 +66,7 @@ func (at *Attacher) Attach(ctx context.Context, guestName string, o api.AttachOp
 			a.Slot++
 		}
 		a.Name = cmp.Or(o.Name, fmt.Sprint("stored", a.Slot))
-		a.Bus = at.busFor(spec)
+		a.Bus = spec.AttachmentBus()
 		at.planned.Store(servedDisk{g.ID, a}, true)
 		spec.Attachments = append(slices.Clone(spec.Attachments), a)
 		return guests.SpecChange{Spec: spec}, nil
@@ -76,16 +76,6 @@ func (at *Attacher) Attach(ctx context.Context, guestName string, o api.AttachOp
 			"because its file systems may have the UUIDs of the guest's own: `vmctl vm disk rm %s %[1]s`", a.Name, v.Name))
 	}
 	return v, err
-}
-
-// busFor returns the bus of a new attachment. It is virtio while the guest's partner knows no other.
-func (at *Attacher) busFor(spec specs.Spec) string {
-	bus := spec.AttachmentBus()
-	partner, isKnown := at.Peers.KnownInfo(at.Peers.PartnerOf(spec.UUID))
-	if isKnown && partner.CheckSupportsSpec(specs.Spec{Attachments: []specs.Attachment{{Bus: bus}}}) != nil {
-		return ""
-	}
-	return bus
 }
 
 // find resolves SNAPSHOT[:DISK].

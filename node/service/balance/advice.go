@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -82,10 +81,6 @@ func (b *Balancer) advise(ctx context.Context, sampleTime time.Duration) (api.Ba
 		return out, nil
 	}
 	pairs, seconds, err := b.measure(ctx, status, sampleTime)
-	if err != nil && api.AsError(err).Code == api.NotFound {
-		out.Reason = "node " + strings.Join(b.Peers.Names(), " or ") + " runs an older vmctl that does not report its load"
-		return out, nil
-	}
 	if err != nil {
 		return out, fmt.Errorf("measure the load of the hosts: %w", err)
 	}
@@ -219,10 +214,7 @@ func (b *Balancer) migrateAdvised(ctx context.Context, advice api.BalanceRecomme
 		return fmt.Errorf("record the migration attempt of %s: %w", advice.VM, err)
 	}
 	b.Journal.Record(events.Info, "balance-moves", advice.VM, fmt.Sprintf("migrating %s to %s: %s", advice.VM, advice.To, advice.Reason))
-	options := api.MigrationOptions{TimeoutSeconds: time.Hour.Seconds()}
-	if len(b.Peers.Names()) > 1 { // a sole peer may be too old for the field
-		options.To = advice.To
-	}
+	options := api.MigrationOptions{To: advice.To, TimeoutSeconds: time.Hour.Seconds()}
 	_, err := b.agent.Migrate(ctx, advice.VM, options, func(api.Migration) error { return nil })
 	return err
 }

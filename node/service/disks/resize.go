@@ -169,8 +169,7 @@ func (e *Editor) announceGrowth(ctx context.Context, g *guest.Guest, i int, size
 	return nil
 }
 
-// admitGrowth returns an error if this host or the partner lacks the space to enlarge the disk, or if the partner
-// is too old to enlarge its replica.
+// admitGrowth returns an error if this host or the partner lacks the space to enlarge the disk.
 func (e *Editor) admitGrowth(ctx context.Context, g *guest.Guest, i int, more int64, force bool) (warnings []string, err error) {
 	spec := g.Spec()
 	free, err := e.storage.Space.UnreservedBytes(g.DiskFile(spec.Disks[i]).Path)
@@ -187,12 +186,7 @@ func (e *Editor) admitGrowth(ctx context.Context, g *guest.Guest, i int, more in
 				e.Log.Info("cannot exchange the list of guests before a disk is enlarged", "node", partner, "error", err)
 			}
 		}
-		info, received := e.Peers.KnownInfo(partner)
-		if received && !info.GrowsReplicas {
-			return nil, api.Errorf(api.Conflict, "resize disk %s of %s: node %s runs an older version of vmctl, which cannot enlarge the replica",
-				spec.Disks[i].Name, spec.Name, partner).
-				WithHint("First upgrade vmctl on that node.")
-		}
+		_, received := e.Peers.KnownInfo(partner)
 		if received {
 			space, _, err := e.storage.ReplicaSpace(partner, cmp.Or(e.storage.ReplicaPool(g, spec.Disks[i].Name), specs.LocalPool))
 			if err != nil {

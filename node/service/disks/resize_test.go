@@ -56,10 +56,7 @@ func TestResizeConsidersReplica(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		wantSize := createWithDisk(n, specs.ProtectRestart)
 		info := n.PeerInfo()
-		info.GrowsReplicas = false
-		n.SetPeerInfo(info)
-		n.WantRefusal(resizeDisk(n, "disk0", "8M", true), api.Conflict, "upgrade")
-		info.GrowsReplicas, info.FreeDiskBytes = true, 1<<20
+		info.FreeDiskBytes = 1 << 20
 		n.SetPeerInfo(info)
 		n.WantRefusal(resizeDisk(n, "disk0", "8M", false), api.Unsafe, "b has only")
 		wantSize(4 * specs.MiB)

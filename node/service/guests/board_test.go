@@ -2,7 +2,6 @@ package guests_test
 
 import (
 	"os"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -51,21 +50,6 @@ func TestRollbackIsAnnounced(t *testing.T) {
 		if bootedID() == first {
 			t.Error("a restore keeps the ID")
 		}
-	})
-}
-
-func TestNoGenerationIDBesideAnEarlierRelease(t *testing.T) {
-	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		info := n.PeerInfo()
-		info.SpecFields = slices.DeleteFunc(slices.Clone(info.SpecFields), func(field string) bool { return field == "generation_id" })
-		n.SetPeerInfo(info)
-
-		v, err := n.Creator.Create(t.Context(), windowsSpec("office", specs.ProtectRestart), false)
-		n.Must(err)
-		if n.Guests.Get(v.UUID).Spec().HasGenerationID() || !strings.Contains(strings.Join(v.Warnings, " "), "--generation-id") {
-			t.Errorf("the guest has the device, or no warning: %q", v.Warnings)
-		}
-		n.WantRefusal(n.Set("office", "generation_id: true", false), api.Conflict, "generation_id")
 	})
 }
 

@@ -3,13 +3,13 @@ package guests_test
 import (
 	"errors"
 	"reflect"
-	"slices"
 	"strings"
 	"testing"
 
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/cluster"
+	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
@@ -79,12 +79,12 @@ func TestPreviewRefusesWhatThePeerLacks(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		n.MustCreate(agenttest.Spec("till", specs.ProtectResume))
 		older := n.PeerInfo()
-		older.SpecFields = slices.DeleteFunc(slices.Clone(older.SpecFields), func(field string) bool { return field == "labels" })
+		older.Protocol = protocol.Oldest
 		n.SetPeerInfo(older)
 		n.Must(errorOf(n.Creator.Preview(t.Context(), "till", []byte("{}"))))
-		n.WantRefusal(errorOf(n.Creator.Preview(t.Context(), "till", []byte("labels: {a: b}"))), api.Usage, "does not know labels")
-		spec := []byte("name: new\nlabels: {a: b}\nprotection: {level: resume}")
-		n.WantRefusal(errorOf(n.Creator.Preview(t.Context(), "new", spec)), api.Usage, "does not know labels")
+		n.WantRefusal(errorOf(n.Creator.Preview(t.Context(), "till", []byte("no_udp_offloads: true"))), api.Usage, "does not know no_udp_offloads")
+		spec := []byte("name: new\nno_udp_offloads: true\nprotection: {level: resume}")
+		n.WantRefusal(errorOf(n.Creator.Preview(t.Context(), "new", spec)), api.Usage, "does not know no_udp_offloads")
 	})
 }
 

@@ -72,14 +72,12 @@ func TestCreateKeepsFailoverCapacity(t *testing.T) {
 	})
 }
 
-// TestCreateConsidersPeer checks that a protected guest is checked against the peer's release and
-// free space.
+// TestCreateConsidersPeer checks that a protected guest is checked against the peer's free space.
 func TestCreateConsidersPeer(t *testing.T) {
 	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
 		info := n.PeerInfo()
-		info.BuffersOutput, info.FreeDiskBytes = false, 1<<20
+		info.FreeDiskBytes = 1 << 20
 		n.SetPeerInfo(info)
-		n.WantRefusal(createGuest(n, agenttest.Spec("web", specs.ProtectFT), false), api.Conflict, "ft")
 		for _, level := range []string{specs.ProtectRestart, specs.ProtectNone} {
 			spec := agenttest.Spec("web-"+level, level)
 			spec.Disks = []specs.Disk{{Size: 2 * specs.MiB}}

@@ -124,8 +124,6 @@ func (d Driller) check(ctx context.Context, g *guest.Guest, options api.DrillOpt
 		case site.Cluster == nil || site.Cluster.Mode != string(ha.ModeWitness) || spec.HasSharedDisks():
 			return 0, api.Errorf(api.Conflict, "a single guest fails over only with a witness or a third host, and without shared disks").
 				WithHint("Fencing would hit all guests of the host. `vmctl ha what-if %s` predicts a failover.", d.Power.Node)
-		case !d.Power.Peers.Info(d.Power.Peers.PartnerOf(g.ID)).TakesOverInDrills && risk < 0:
-			return 0, api.Errorf(api.Conflict, "the release of its partner knows no drills").WithHint("Upgrade vmctl there.")
 		case !options.Abrupt && (!spec.Protection.ResumesOnFailover() || spec.Recovery.Action != specs.RecoverResume):
 			return 0, api.Errorf(api.Unsafe, "a failover boots it, as after a power cut").WithHint("Use --abrupt to accept that.")
 		case !options.Abrupt && spec.Isolation == specs.OnLeaseExpiryKill:

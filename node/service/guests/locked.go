@@ -2,7 +2,6 @@ package guests
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"vmctl/node/api"
@@ -77,22 +76,5 @@ func checkLockedDisksStay(ctx context.Context, g *guest.Guest, changed specs.Spe
 	return nil
 }
 
-// lockWarnings names the nodes on which a guest would lose its lock.
-func lockWarnings(base service.Base, spec specs.Spec) (warnings []string) {
-	return LockWarningsFor(base, spec, base.Peers.Names()...)
-}
-
-// LockWarningsFor names those of the given nodes on which a guest would lose its lock.
-func LockWarningsFor(base service.Base, spec specs.Spec, nodes ...string) (warnings []string) {
-	if !spec.Locked {
-		return nil
-	}
-
-	for _, node := range nodes {
-		info, isKnown := base.Peers.KnownInfo(node)
-		if isKnown && !slices.Contains(info.SpecFields, specs.FieldLocked) {
-			warnings = append(warnings, fmt.Sprintf("%s loses its lock if it moves to node %s: upgrade vmctl there", spec.Name, node))
-		}
-	}
-	return warnings
-}
+// lockWarnings is empty, because every supported release keeps a lock.
+func lockWarnings(service.Base, specs.Spec) []string { return nil }

@@ -2,8 +2,6 @@ package guests_test
 
 import (
 	"bytes"
-	"slices"
-	"strings"
 	"testing"
 
 	"vmctl/node/api"
@@ -38,29 +36,6 @@ func TestFailedCreationIsUndoneDespiteItsLock(t *testing.T) {
 		spec := agenttest.Spec("web", specs.ProtectNone)
 		spec.Locked = true
 		n.Must(n.Remover.UndoCreation(t.Context(), n.MustCreate(spec)))
-	})
-}
-
-func TestLockBesideAnEarlierRelease(t *testing.T) {
-	agenttest.WithPair(t, func(t *testing.T, n *agenttest.Agent) {
-		info := n.PeerInfo()
-		info.SpecFields = slices.DeleteFunc(slices.Clone(info.SpecFields), func(field string) bool { return field == specs.FieldLocked })
-		n.SetPeerInfo(info)
-
-		spec := agenttest.Spec("web", specs.ProtectRestart)
-		spec.Locked = true
-		v, err := n.Creator.Create(t.Context(), spec, false)
-		n.Must(err)
-		if !strings.Contains(strings.Join(v.Warnings, " "), "loses its lock if it moves to node b") {
-			t.Errorf("the warnings are %q", v.Warnings)
-		}
-
-		ours := n.Guests.Get(v.UUID).State().Record()
-		theirs := ours
-		theirs.Spec.Locked = false
-		if !ours.NewerThan(theirs) {
-			t.Error("the partner would not learn of the lock after its upgrade")
-		}
 	})
 }
 

@@ -1,11 +1,11 @@
 package guests_test
 
 import (
-	"slices"
 	"strings"
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/node/protocol"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
 )
@@ -25,7 +25,7 @@ func TestBootWithdrawsUDPOffloads(t *testing.T) {
 
 		current := n.PeerInfo()
 		earlier := current
-		earlier.SpecFields = slices.DeleteFunc(slices.Clone(current.SpecFields), func(field string) bool { return field == "no_udp_offloads" })
+		earlier.Protocol = protocol.Unknown // 0.5.0 states none
 		n.SetPeerInfo(earlier)
 		if !bootsWithOffloads() {
 			t.Error("the guest has hardware that the other node does not know")

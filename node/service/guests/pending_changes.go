@@ -170,12 +170,6 @@ func livePart(g *guest.Guest, old, next specs.Spec, host vm.Host, waiting []stri
 // checkNext refuses now what would be refused at the next start.
 func (p PendingChanges) checkNext(old, next specs.Spec, force bool) error {
 	e := p.Editor
-	for _, node := range e.Peers.Names() {
-		if info, isKnown := e.Peers.KnownInfo(node); isKnown && !info.KeepsPendingChanges {
-			return api.Errorf(api.Conflict, "store changes of %s: the release of node %s would forget them", old.Name, node).
-				WithHint("Upgrade vmctl there, or make the change while the guest is stopped.")
-		}
-	}
 	_, macs := e.capacity.Input().CheckMACs("change", next, &old, force)
 	if err := cmp.Or(checkSameKernelAndDisks(old, next), macs, e.topology.CheckClusterConstraints("change", next, &old)); err != nil {
 		return err

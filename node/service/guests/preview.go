@@ -97,7 +97,7 @@ func (c *Creator) previewNew(ctx context.Context, text []byte) (preview api.Spec
 	}
 	host, _ := c.hardware.For(ctx, spec)
 	spec.Recovery.Home = cmp.Or(spec.Recovery.Home, c.Node)
-	if preview.Spec, _, err = c.complete(c.hardware.WithNewGuestDefaults(spec), c.hardware.WithPartner(host, ""), true); err != nil {
+	if preview.Spec, _, err = c.complete(vm.WithNewGuestDefaults(spec), c.hardware.WithPartner(host, ""), true); err != nil {
 		return preview, err
 	}
 	if _, err := vm.InspectSourceImages(ctx, preview.Spec, c.hardware.Host); err != nil {

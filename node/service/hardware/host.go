@@ -102,7 +102,7 @@ func (s *Service) Accel() string { return s.accelerator.Latest().Accel }
 
 // Advertise adds what this host's QEMU offers to the node's info.
 func (s *Service) Advertise(info *cluster.NodeInfo) {
-	info.QEMU, info.QEMUVersion, info.SpecFields = s.Host.Capabilities.CachedCapabilities(), s.QEMUVersion, specs.SpecFieldsSinceRelease
+	info.QEMU, info.QEMUVersion = s.Host.Capabilities.CachedCapabilities(), s.QEMUVersion
 	info.Offer = s.Peers.Offer()
 }
 

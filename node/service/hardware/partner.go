@@ -17,16 +17,12 @@ import (
 
 // CheckPartnerSupports fails if a protected guest uses a setting that its partner's release lacks.
 func (s *Service) CheckPartnerSupports(verb string, spec specs.Spec) error {
-	partner := s.Peers.PartnerOf(spec.UUID)
-	info, received := s.Peers.KnownInfo(partner)
-	switch {
-	case !received || spec.Protection.Level == specs.ProtectNone:
+	if spec.Protection.Level == specs.ProtectNone {
 		return nil
-	case !info.BuffersOutput && spec.Protection.Level == specs.ProtectFT:
-		return api.Errorf(api.Conflict, "%s %s: node %s's version of vmctl does not know protection ft", verb, spec.Name, partner).
-			WithHint("Upgrade it first, or use protection resume.")
 	}
-	if err := info.CheckSupportsSpec(spec); err != nil {
+
+	err := s.Peers.Info(s.Peers.PartnerOf(spec.UUID)).CheckSupportsSpec(spec)
+	if err != nil {
 		return api.Errorf(api.Conflict, "%s %s: %v", verb, spec.Name, err).WithHint("Until then the guest can run without protection.")
 	}
 	return nil
@@ -38,12 +34,6 @@ func (s *Service) WithPartner(host vm.Host, uuid string) vm.Host {
 	partner := s.Peers.PartnerOf(uuid)
 	for _, node := range s.Peers.Names() {
 		info := s.Peers.Info(node)
-		if info.CheckSupportsSpec(specs.Spec{Virtio: specs.VirtioLegacy}) != nil {
-			host.PeerLacksLegacyVirtio = true
-		}
-		if info.CheckSupportsSpec(specs.Spec{GenerationID: new(true)}) != nil {
-			host.PeerLacksGenerationID = true
-		}
 		if node == partner {
 			host.HasPeer, host.PeerCapabilities = true, info.QEMU
 		} else {
@@ -57,8 +47,7 @@ func (s *Service) WithPartner(host vm.Host, uuid string) vm.Host {
 // guest's CPU model is chosen from the features of all hosts.
 func (s *Service) AwaitCPUFeatures(ctx context.Context, node string) {
 	for requested := false; s.Peers.IsReachable(node) && ctx.Err() == nil; requested = true {
-		info, received := s.Peers.KnownInfo(node)
-		if reports := info.CheckSupportsSpec(specs.Spec{Queues: 2}) == nil; info.QEMU.TCG.FeaturesKnown() || received && !reports {
+		if s.Peers.Info(node).QEMU.TCG.FeaturesKnown() {
 			return
 		}
 		if requested {
@@ -70,21 +59,15 @@ func (s *Service) AwaitCPUFeatures(ctx context.Context, node string) {
 	}
 }
 
-// CheckCanDivert fails if a guest has buffered output and vhost-net, and this node or its partner
+// CheckCanDivert fails if a guest has buffered output and vhost-net, and this node
 // could not buffer the guest's output.
 func (s *Service) CheckCanDivert(verb string, spec specs.Spec) error {
 	if !spec.DivertsOutput() {
 		return nil
 	}
-	const otherwise = "or set --vhost=false while the guest is stopped."
 	if err := network.CheckNICFilterSupport(); err != nil {
 		return api.Errorf(api.Conflict, "%s %s: node %s cannot buffer the output of a NIC with vhost-net: %v", verb, spec.Name, s.Node, err).
-			WithHint("See `vmctl doctor`, " + otherwise)
-	}
-	partner := s.Peers.PartnerOf(spec.UUID)
-	if info, received := s.Peers.KnownInfo(partner); received && !slices.Contains(info.SpecFields, specs.FTWithVhost) {
-		return api.Errorf(api.Conflict, "%s %s: node %s's version of vmctl cannot buffer the output of a NIC with vhost-net", verb, spec.Name, partner).
-			WithHint("Upgrade it first, " + otherwise)
+			WithHint("See `vmctl doctor`, or set --vhost=false while the guest is stopped.")
 	}
 	return nil
 }
@@ -97,15 +80,6 @@ func (s *Service) CheckVhostRestorable(restored, current specs.Spec) error {
 			"or restore only the disks with --no-memory.")
 	}
 	return nil
-}
-
-// WithNewGuestDefaults applies the defaults for new guests (see vm.WithNewGuestDefaults). In a
-// cluster, it does so only if the other nodes are known to support them.
-func (s *Service) WithNewGuestDefaults(spec specs.Spec) specs.Spec {
-	if s.Peers.LackingNewGuestDefaults() != "" {
-		return spec
-	}
-	return vm.WithNewGuestDefaults(spec)
 }
 
 // WarnUnfiltered returns a warning, and logs an event, for each NIC that should get the MAC
@@ -132,8 +106,10 @@ func (s *Service) whyNoFilter() string {
 	if err := network.CheckNICFilterSupport(); err != nil {
 		return fmt.Sprintf("node %s cannot load the filter (%s); see `vmctl doctor`", s.Node, events.JoinLines(err.Error()))
 	}
-	if node := s.Peers.LackingNewGuestDefaults(); node != "" {
-		return fmt.Sprintf("node %s is not known to support the filter; it runs an earlier vmctl, or has not answered since this agent started", node)
-	}
 	return ""
+}
+
+// WithNewGuestDefaults applies the defaults for new guests.
+func (s *Service) WithNewGuestDefaults(spec specs.Spec) specs.Spec {
+	return vm.WithNewGuestDefaults(spec)
 }

@@ -1,5 +1,3 @@
 package membership
 
 var AwaitPeer = (*Service).awaitPeer
-
-var CheckMayJoin = (*Service).checkMayJoin

@@ -12,6 +12,7 @@ import (
 	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/node/registry"
 	"vmctl/node/service"
@@ -54,8 +55,8 @@ func (s *Service) Grow(ctx context.Context, options api.GrowOptions) (api.Cluste
 		return api.Cluster{}, err
 	}
 	switch info := s.Peers.Info(peer.Name); {
-	case !info.Seats:
-		return api.Cluster{}, api.Errorf(api.Conflict, "%s: node %s runs an older vmctl", attempt, peer.Name).WithHint("Upgrade it first.")
+	case info.Protocol == protocol.Unknown:
+		return api.Cluster{}, api.Errorf(api.Unreachable, "%s: node %s does not answer", attempt, peer.Name)
 	case core.Cluster.Mode == ha.ModeFence || core.Cluster.Mode == ha.ModePreferredNode:
 		return api.Cluster{}, api.Errorf(api.Conflict, "%s: the mode %s works only with two nodes", attempt, core.Cluster.Mode).
 			WithHint("First add a witness, or run `vmctl ha mode none`. The third node then becomes the tiebreaker.")

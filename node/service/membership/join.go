@@ -16,6 +16,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/lease"
+	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/node/registry"
 	"vmctl/node/service"
@@ -188,10 +189,11 @@ func (s *Service) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) 
 	err := transport.ServeCall(conn, &request, func() (_ any, err error) {
 		defer func() {
 			if err == nil {
-				err = s.Peers.Syncer.ExpectNewcomer(request.Node)
+				err = s.Peers.Syncer.ExpectNewcomer()
 			}
 		}()
-		if err := s.checkKnowsOtherSites(request); err != nil {
+		err = protocol.OfJoin(request.Protocol, request.JoinFlags).Check("node " + request.Node)
+		if err != nil {
 			return nil, err
 		}
 		if s.Peers.Members.IsGrown() {
@@ -273,7 +275,7 @@ func (s *Service) admitToRoster(ctx context.Context, request transport.JoinReque
 			case len(roster.Members) >= cluster.MaxNodes:
 				return api.Errorf(api.Conflict, "the cluster has %d nodes, which is the limit", len(roster.Members))
 			case slices.Contains(roster.Expelled, member.Name):
-				return s.readmit(ctx, roster, member, request)
+				return s.readmit(ctx, roster, member)
 			}
 			roster.Members = append(roster.Members, member)
 			return nil
@@ -287,12 +289,6 @@ func (s *Service) admitToRoster(ctx context.Context, request transport.JoinReque
 }
 
 func (s *Service) checkMayJoin(ctx context.Context, request transport.JoinRequest) error {
-	if !request.Seats {
-		return api.Errorf(api.Conflict, "node %s runs a vmctl that supports only two nodes; upgrade it first", request.Node)
-	}
-	if !request.TakesNames && s.Peers.Members.Roster().HasReusedNames() {
-		return api.Errorf(api.Conflict, "node %s runs vmctl 0.3.0, which cannot be in a cluster that has used a name twice; upgrade it first", request.Node)
-	}
 	// A founder that has not heard of the growth would take the end of a seat for the removal of its guest.
 	synced := s.Peers.SyncAll(ctx)
 	if roster := s.Peers.Members.Roster(); len(roster.Members) == 2 && len(synced) == 0 {
@@ -304,16 +300,4 @@ func (s *Service) checkMayJoin(ctx context.Context, request transport.JoinReques
 		}
 	}
 	return nil
-}
-
-// checkKnowsOtherSites refuses a release that would start a guest without asking whether another site has promoted it.
-func (s *Service) checkKnowsOtherSites(request transport.JoinRequest) error {
-	settings, err := s.Peers.Settings()
-	for key, setting := range settings {
-		kind, _, _ := strings.Cut(key, "/")
-		if (kind == records.KindDRSite || kind == records.KindDRSource) && len(setting.Value) > 0 && !request.PinsKeys { // which came with the same release
-			return errors.New("its vmctl is too old for a cluster that replicates guests with another site; upgrade it first")
-		}
-	}
-	return err
 }

@@ -131,8 +131,8 @@ func (s *Service) RotateKeys(ctx context.Context) (api.Cluster, error) {
 	}
 	record, _ := s.Peers.Members.MembershipAndTLSIdentity()
 	if names := unpinned(record, witness); len(names) > 0 {
-		return api.Cluster{}, api.Errorf(api.Conflict, "%s: %s may run vmctl 0.3.0, which would refuse the new keys", attempt, strings.Join(names, ", ")).
-			WithHint("First start and upgrade, or remove, each of them.")
+		return api.Cluster{}, api.Errorf(api.Conflict, "%s: %s may not have pinned the keys yet, and would then refuse the new ones", attempt, strings.Join(names, ", ")).
+			WithHint("First start or remove each of them.")
 	}
 	if names := farBehind(record, witness); len(names) > 0 {
 		return api.Cluster{}, api.Errorf(api.Conflict, "%s: %s has missed %d rotations, and would not recognize the others after one more",
@@ -169,7 +169,7 @@ func (s *Service) awaitKeys(ctx context.Context, leaving string) {
 		switch {
 		case leaving != "" && !keys.Pins[leaving].IsRevoked():
 		case keys.NeedsNewAuthority() && len(unpinned(record, witness)) == 0 && hasQuorum:
-		case slices.ContainsFunc(keys.Unconfirmed(), func(node string) bool { return s.Peers.IsReachable(node) && !keys.Pins[node].Legacy }):
+		case slices.ContainsFunc(keys.Unconfirmed(), s.Peers.IsReachable):
 		case record.Roster.IsActive() && hasQuorum && !s.registry.HasFollowedKeys(ctx):
 		default:
 			return

@@ -38,10 +38,7 @@ func (r *Reporter) witnessError(witness string) error {
 
 func fingerprint(der []byte) string { return hex.EncodeToString(transport.CertFingerprint(der)) }
 
-const (
-	reasonOlder       = "runs vmctl 0.3.0, and accepts any certificate of the CA: upgrade it"
-	reasonUnconfirmed = "has not confirmed yet, and follows as soon as it reaches a member"
-)
+const reasonUnconfirmed = "has not confirmed yet, and follows as soon as it reaches a member"
 
 // describeKeys takes the ID of the witness, or "".
 func describeKeys(record cluster.MembershipRecord, witness string, witnessErr error) api.ClusterKeys {
@@ -51,12 +48,9 @@ func describeKeys(record cluster.MembershipRecord, witness string, witnessErr er
 		out.Pending = append(out.Pending, api.KeyHoldup{Name: name, Reason: reason})
 	}
 	for _, node := range keys.Unconfirmed() {
-		switch pin := keys.Pins[node]; {
-		case pin.Legacy:
-			add("node "+node, reasonOlder)
-		case pin.Key == "":
+		if keys.Pins[node].Key == "" {
 			add("node "+node, "has no pinned key yet, so a revoked host can pose as it: start or revoke it")
-		default:
+		} else {
 			add("node "+node, reasonUnconfirmed)
 		}
 	}
@@ -72,8 +66,6 @@ func describeKeys(record cluster.MembershipRecord, witness string, witnessErr er
 	case errors.Is(witnessErr, cluster.ErrOtherPins) || isKeyRefused(witnessErr):
 		add(name, "has other pins than this node: if that lasts, run `vmctl witness token --cluster "+record.Identity.Cluster+"` there")
 	case keys.Digest() == "" || record.Receipts[witness].Digest == keys.WitnessDigest():
-	case transport.IsUnknownPurpose(witnessErr):
-		add(name, reasonOlder)
 	default:
 		add(name, reasonUnconfirmed)
 	}

@@ -9,18 +9,16 @@ import (
 	"sync"
 	"time"
 
-	"vmctl/ha"
 	"vmctl/node/events"
 	"vmctl/node/registry"
 	"vmctl/node/task"
-	"vmctl/node/transport"
 )
 
 const (
 	// alarmKeys is active while a revocation or a rotation has not reached everybody.
 	alarmKeys      = "keys-pending"
 	keysAlarmDelay = time.Minute
-	// maxPinsRetryDelay applies to former witnesses, and to those with vmctl 0.3.0.
+	// maxPinsRetryDelay applies to former witnesses.
 	maxPinsRetryDelay = 10 * time.Minute
 )
 
@@ -117,10 +115,10 @@ func (s *Service) informWitness(ctx context.Context, witness string) {
 	})
 }
 
-// isUrgent reports whether a witness is in use, and may run a vmctl that pins keys.
+// isUrgent reports whether a witness is in use.
 func (s *Service) isUrgent(ctx context.Context, witness string) bool {
 	current, _ := currentWitness(ctx, s.Peers.Members, s.core)
-	return current == witness && (s.Peers.IsVoterCurrent(ha.NodeID(witness)) || !transport.IsUnknownPurpose(s.reporter.witnessError(witness)))
+	return current == witness
 }
 
 func (s *Service) sendPins(ctx context.Context, witness string) error {

@@ -63,14 +63,11 @@ func (s *Service) checkPeerOwnsNoReplica(ctx context.Context, request transport.
 //
 // The new host knows nothing of its predecessor's seats, and would renew the lease of a node that has missed the end of one. Every
 // member must therefore have caught up first.
-func (s *Service) readmit(ctx context.Context, roster *records.Roster, member records.RosterMember, request transport.JoinRequest) error {
+func (s *Service) readmit(ctx context.Context, roster *records.Roster, member records.RosterMember) error {
 	const alternative = "Or set another `name` in /etc/vmctl/vmctl.yaml on this host, and restart its agent."
-	if !request.TakesNames {
-		return api.Errorf(api.Conflict, "the vmctl of node %s cannot take the name of a removed node", member.Name).WithHint("Upgrade it. " + alternative)
-	}
-	if nodes := s.Peers.NotKnownToBeCurrent(ctx); len(nodes) > 0 {
-		return api.Errorf(api.Unreachable, "the name %s can be used again only while every node answers and runs this version of vmctl, but %s does not",
-			member.Name, strings.Join(nodes, ", ")).WithHint("Start, upgrade or remove those nodes. " + alternative)
+	if nodes := s.Peers.NotAnswering(ctx); len(nodes) > 0 {
+		return api.Errorf(api.Unreachable, "the name %s can be used again only while every node answers, but %s does not",
+			member.Name, strings.Join(nodes, ", ")).WithHint("Start or remove those nodes. " + alternative)
 	}
 	for _, g := range s.Guests.List() {
 		if p := g.State().Record().Placement; p != nil && g.OwnerName() == member.Name && g.HasConfiguredProtection() && roster.Has(p.Partner) {

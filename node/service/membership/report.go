@@ -13,6 +13,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/lease"
 	"vmctl/node/pool"
+	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/node/registry"
 	"vmctl/node/service"
@@ -146,11 +147,6 @@ func (r *Reporter) GrowBlocker() string {
 			return fmt.Sprintf("node %s has the shared directory %s, which needs a fence device for one peer", r.Node, p.Name)
 		}
 	}
-	if peer, paired := r.Peers.Members.Peer(); paired && r.Peers.Members.Roster().HasReusedNames() {
-		if info, received := r.Peers.KnownInfo(peer.Name); received && !info.MergesSettings {
-			return fmt.Sprintf("node %s runs vmctl 0.3.0, which cannot be in a cluster that has used a name twice; upgrade it first", peer.Name)
-		}
-	}
 	return ""
 }
 
@@ -197,8 +193,8 @@ func (r *Reporter) describeGrown(out *api.Cluster, roster *records.Roster) {
 
 // Advertise adds the state of the membership to the node's info.
 func (r *Reporter) Advertise(info *cluster.NodeInfo) {
-	info.ReplicatesToSites = true
-	info.Seats, info.MergesSettings, info.GrowBlocker, info.Labels = true, true, r.GrowBlocker(), r.labels
+	info.Protocol, info.NodeFlags = protocol.Current, protocol.OwnNodeFlags
+	info.GrowBlocker, info.Labels = r.GrowBlocker(), r.labels
 	info.ConfigGeneration = r.ConfigGeneration(context.Background())
 	id := r.Peers.Members.Identity()
 	if id == nil || !r.Peers.Members.IsGrown() {

@@ -235,11 +235,6 @@ func (t *Tiebreaker) correct(ctx context.Context, key string, d drift) error {
 		}
 		return err
 	}
-	for _, node := range t.Peers.Names() {
-		if info, received := t.Peers.KnownInfo(node); received && !info.MergesSettings {
-			return drop("node " + node + " runs an older vmctl, whose changes cannot be merged")
-		}
-	}
 	if t.Peers.Members.IsGrown() && d.set.applyToRoster(key, new(records.Roster)) != nil {
 		return drop(errOnlyInPair.Error())
 	}

@@ -18,7 +18,8 @@ import (
 )
 
 const (
-	// alarmRefused is active on a host whose state directory the cluster does not accept, and on the nodes that refuse it.
+	// alarmRefused is active on a host whose state directory the cluster does not accept, and on the nodes that refuse it
+	// or a voter that is too old.
 	alarmRefused = "host-refused"
 	// A refused host calls the other nodes at reminderInterval, which keeps their alarm active for refusalMemory.
 	reminderInterval, refusalMemory = 10 * time.Second, 30 * time.Second
@@ -75,7 +76,7 @@ func (s *Service) WatchStanding(ctx context.Context) {
 			s.storeShutOut(ctx)
 		}
 		s.forgetOverrides()
-		text := s.describeRefusals(members.Gate().Standing())
+		text := s.describeRefusals(ctx, members.Gate().Standing())
 		s.Alarms.RaiseOrClear(alarmRefused, "", text != "", text)
 	}
 }
@@ -163,7 +164,7 @@ func (s *Service) callWhileInDoubt(ctx context.Context) {
 	})
 }
 
-func (s *Service) describeRefusals(own lineage.Standing) string {
+func (s *Service) describeRefusals(ctx context.Context, own lineage.Standing) string {
 	wayBack := fmt.Sprintf(", so it does not vote and runs no guest. If no other host is node %s, run `vmctl cluster remove %[1]s --confirm-off` "+
 		"on a member, and join again. Otherwise run `vmctl cluster leave` here", s.Node)
 	switch {
@@ -177,7 +178,7 @@ func (s *Service) describeRefusals(own lineage.Standing) string {
 		return "this node's state directory was copied or is in another machine, so it may be a clone. " +
 			"The node does not vote and runs no guest until all other nodes and the witness have confirmed that no later copy has run"
 	}
-	var texts []string
+	texts := s.describeTooOld(ctx)
 	for _, refusal := range s.Peers.Members.RecentRefusals(refusalMemory) {
 		if name := s.Peers.WithVoterNames(refusal.Name); refusal.Why == lineage.Replaced {
 			texts = append(texts, "the former host of "+name+" is running, and is refused")
@@ -187,4 +188,27 @@ func (s *Service) describeRefusals(own lineage.Standing) string {
 	}
 	slices.Sort(texts)
 	return strings.Join(texts, "; ")
+}
+
+// describeTooOld names the nodes and the witness that are refused for their release.
+func (s *Service) describeTooOld(ctx context.Context) (texts []string) {
+	for _, node := range s.Peers.Names() {
+		err := s.Peers.ProtocolOf(node).Check("node " + node)
+		if err != nil {
+			texts = append(texts, err.Error())
+		}
+	}
+
+	record, _ := s.Peers.Members.MembershipAndTLSIdentity()
+	for _, witness := range record.Witnesses {
+		err := s.Peers.ProtocolOf(witness.ID).Check("the witness " + witness.Name)
+		if err == nil {
+			continue
+		}
+		current, _ := currentWitness(ctx, s.Peers.Members, s.core)
+		if current == witness.ID {
+			texts = append(texts, err.Error())
+		}
+	}
+	return texts
 }

@@ -193,8 +193,7 @@ func TestSetLease(t *testing.T) {
 		if config, _ := n.Peer.LeaseRecord(""); config.Lease != 10*time.Second {
 			t.Errorf("the peer has a lease of %v", config.Lease)
 		}
-		// The default lease of 2 s must be sent as zero, because an older release knows no other
-		// lease and relays it as zero.
+		// The default lease of 2 s must be sent as zero.
 		n.Must(setLease(n, 2))
 		time.Sleep(5 * time.Second)
 		if config, _ := n.Peer.LeaseRecord(""); config.Lease != 0 {

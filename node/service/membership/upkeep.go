@@ -38,7 +38,7 @@ func (s *Service) MaintainEtcd(ctx context.Context) {
 		if hasMoved && hadMoved { // a member that is just starting does not answer either
 			_, err = s.Rebuild(ctx, api.RebuildOptions{})
 		} else if time.Since(prunedAt) > pruneInterval {
-			if prunedAt = time.Now(); len(s.Peers.NotKnownToBeCurrent(ctx)) == 0 {
+			if prunedAt = time.Now(); len(s.Peers.NotAnswering(ctx)) == 0 {
 				err = s.registry.PruneGuests(ctx)
 			}
 		}

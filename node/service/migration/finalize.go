@@ -63,7 +63,7 @@ func (m *Migrator) finalizeEpoch(g *guest.Guest, epoch uint64) error {
 	if err := service.ChangeLeaseLevel(ctx, g, g.Spec().Protection.Level, migration.Protection.Level); err != nil {
 		return err
 	}
-	needsNoReplica := unprotected && m.mayReleaseOtherCopy(g)
+	needsNoReplica := unprotected && g.State().LocalState().DiskFailure == ""
 	return g.UpdateRecord(func(r *records.Guest) {
 		r.Spec.Protection, r.Migration, r.NeedsNoReplica = migration.Protection, nil, needsNoReplica
 		r.Operations = r.Operations.Without(operation.OfKind(operation.Migrate))
@@ -71,18 +71,6 @@ func (m *Migrator) finalizeEpoch(g *guest.Guest, epoch uint64) error {
 			r.Spec.Recovery.Home = m.Node // the user moved the guest here, so it must not fail back to the source
 		}
 	})
-}
-
-// mayReleaseOtherCopy reports whether the partner may be told that an unprotected guest needs no copy there. A source
-// with an older release then deletes its disks without asking what this node has kept of them.
-func (m *Migrator) mayReleaseOtherCopy(g *guest.Guest) bool {
-	now := g.State()
-	local, source := now.LocalState(), now.Record().Migration.From
-	if local.DiskFailure != "" {
-		return false
-	}
-	info := m.Peers.Info(source)
-	return source == m.Node || info.KeepsWrites || local.Takeover != nil && local.Takeover.Kept == records.KeptAll
 }
 
 // resumeAfterMigration unpauses a guest that was paused for its migration. It does nothing if the

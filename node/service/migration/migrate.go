@@ -120,12 +120,6 @@ func (m *Migrator) runMigration(ctx context.Context, g *guest.Guest, op *guest.O
 	if initial.Warnings = append(initial.Warnings, broken...); err != nil {
 		return initial, err
 	}
-	for _, warning := range guests.LockWarningsFor(m.Base, g.Spec(), initial.To) {
-		initial.Warnings = append(initial.Warnings, warning)
-		if !options.DryRun { // nobody sees the warnings of an automatic migration
-			m.Journal.Record(events.Warning, "lock-unsupported", g.Name(), warning)
-		}
-	}
 	if initial.To != m.Peers.PartnerOf(g.ID) {
 		return endWithoutPair(initial, options.DryRun)
 	}

@@ -104,27 +104,6 @@ func TestMigrationStatusInTheAPI(t *testing.T) {
 	}
 }
 
-// TestRequiredFlags covers migration to an agent that predates migration support. Such an agent
-// would not unpause a guest migrated with --mode stop, and cannot receive a post-copy migration.
-func TestRequiredFlags(t *testing.T) {
-	for _, c := range []struct {
-		mode, level   string
-		protect, runs bool
-		want          string
-	}{
-		{api.MovePrecopy, specs.ProtectResume, false, true, ""},
-		{api.MovePrecopy, specs.ProtectNone, true, true, ""},
-		{api.MovePrecopy, specs.ProtectRestart, false, true, "--protect"},
-		{api.MoveStopped, specs.ProtectResume, false, true, "--mode precopy"},
-		{api.MovePostcopy, specs.ProtectNone, false, true, "--mode precopy --protect"},
-		{api.MoveStopped, specs.ProtectResume, false, false, ""},
-	} {
-		if got := requiredFlags(api.MigrationOptions{Mode: c.mode, Protect: c.protect}, specs.Protection{Level: c.level}, c.runs); got != c.want {
-			t.Errorf("%+v: %q", c, got)
-		}
-	}
-}
-
 // A drain would report the guest as moved.
 func TestOnlyADryRunPassesWithoutThePair(t *testing.T) {
 	if status, err := endWithoutPair(api.Migration{VM: "web"}, true); err != nil || status.Phase != string(migrate.DryRunPassed) {

@@ -65,12 +65,8 @@ func (j *migrationJob) storeMigration(ctx context.Context, kind migrate.Kind) er
 
 // reserveLive gives a running guest the spec that it has during the migration, and stores record.
 func (j *migrationJob) reserveLive(ctx context.Context, spec specs.Spec, record *records.Migration) error {
-	if g := j.guest; record.Protection.Level == specs.ProtectRestart && spec.Protection.ResumesOnFailover() {
-		if !g.Primary.WithholdsFailover(records.Guest{Spec: spec, Migration: record}) {
-			record.KeepsMirrors = len(spec.LocalDisks()) > 0
-		} else if err := g.OutdatePeerReplica(ctx, j.core); err != nil { // the new level would let the partner resume a round of an earlier migration
-			return err
-		}
+	if record.Protection.Level == specs.ProtectRestart && spec.Protection.ResumesOnFailover() {
+		record.KeepsMirrors = len(spec.LocalDisks()) > 0
 	}
 	return service.StoreWithLevel(ctx, j.guest, spec.Protection.Level, func(r *records.Guest) {
 		r.Spec, r.NeedsNoReplica, r.Migration = spec, false, record
@@ -156,11 +152,6 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 		problems = append(problems, err.Error())
 	}
 	info := j.Peers.Info(j.status.To)
-	if !info.FinalizesMigrations {
-		if flags := requiredFlags(options, j.guest.Spec().Protection, now.IsRunning()); flags != "" {
-			problems = append(problems, fmt.Sprintf("node %s runs an older vmctl: upgrade it first, or use %s", j.status.To, flags))
-		}
-	}
 	shortfall := j.Peers.Shortfall(j.guest.Spec(), j.status.To)
 	mayLoseTraffic := options.Force || j.draining || !now.IsRunning() || j.uplinks.IsCutOff(j.guest) // staying could be worse
 	if missing := info.MissingPrerequisites[j.guest.ID]; missing != "" || shortfall.PreventsStart || (shortfall.Text != "" && !mayLoseTraffic) {
@@ -218,20 +209,6 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 		return warnings, api.Errorf(api.Conflict, "migrate %s: it could not run on node %s:\n  %s", name, j.status.To, strings.Join(problems, "\n  "))
 	}
 	return warnings, nil
-}
-
-// requiredFlags returns the flags that the user must add to migrate to a node whose release
-// predates migration support, or "" if none are missing. Such a node never restores the guest's own
-// protection level and run state, so the guest keeps those that it had during the migration.
-func requiredFlags(options api.MigrationOptions, protection specs.Protection, runs bool) string {
-	var flags []string
-	if runs && (options.Mode == api.MoveStopped || options.Mode == api.MovePostcopy) {
-		flags = append(flags, "--mode "+api.MovePrecopy)
-	}
-	if !options.Protect && !protection.ResumesOnFailover() {
-		flags = append(flags, "--protect")
-	}
-	return strings.Join(flags, " ")
 }
 
 // checkDiskSpace returns why the disks of a guest without a replica do not fit on the destination,

@@ -12,6 +12,7 @@ import (
 	"vmctl/ha/wire"
 	"vmctl/node/cluster"
 	"vmctl/node/peerapi"
+	"vmctl/node/protocol"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 )
@@ -44,7 +45,7 @@ type remoteStores struct {
 }
 
 func (p *remoteStores) reachable() []string {
-	return slices.DeleteFunc(p.peers.Reachable(), func(node string) bool { return !p.peers.Info(node).StoresSnapshots })
+	return slices.DeleteFunc(p.peers.Reachable(), func(node string) bool { return p.peers.Info(node).Protocol == protocol.Unknown })
 }
 
 func (p *remoteStores) open(ctx context.Context, node string) (*snapshot.Store, error) {

@@ -83,14 +83,10 @@ func (h *Host) NotifyTest(ctx context.Context) ([]api.NotifyTest, error) {
 	return list, nil
 }
 
-// Advertise adds this agent's version and features, and the state of its guests, to the node's info.
+// Advertise adds this agent's version and the state of its guests, to the node's info.
 func (h *Host) Advertise(info *cluster.NodeInfo) {
 	info.Version, info.FailoverObstacles = h.version, h.failoverObstacles()
 	info.Alarm, _ = h.Alarms.MigrationBlockers()
-	// A node with an earlier release lacks some of these features.
-	info.GrowsReplicas, info.HasLedgers, info.ChecksReplicas, info.KeepsWrites = true, true, true, true
-	info.FinalizesMigrations, info.BuffersOutput, info.AnswersProbes, info.KeepsPendingChanges = true, true, true, true
-	info.StoresSnapshots, info.SupportsS3Options, info.ListsGuestsLocally, info.TakesOverInDrills = true, true, true, true
 	if console := h.console.Status(); console != nil {
 		info.Console = &cluster.ConsoleInfo{URL: console.URL, Expires: console.CertificateExpires.Time, KeyPin: console.KeyPin}
 	}

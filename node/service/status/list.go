@@ -66,13 +66,6 @@ func (s *Viewer) viewWithOwners(ctx context.Context, guests []*guest.Guest, remo
 		if !ok || guests[i].IsOwner() {
 			v = s.View(ctx, guests[i])
 			s.adoptPartnersAdvice(ctx, guests[i], &v)
-		} else if own := configuredLevel(guests[i].State().Record(), v.Protection.Level); own != "" && v.Protection.Configured == "" {
-			// The owner has an older release.
-			v.Protection.Configured = own
-			v.Protection.Now = v.Covered()
-		}
-		if v.Health == "" {
-			v = s.completeOlderView(ctx, guests[i], v)
 		}
 		v.Spec = nil
 		list[i] = v
@@ -99,28 +92,10 @@ func (s *Viewer) vmsOf(ctx context.Context, node string) map[string]api.VM {
 	defer cancel()
 	peer := peerapi.Client(s.Peers, node)
 	defer peer.Close()
-	if info := s.Peers.Info(node); info.ListsGuestsLocally {
-		list, _ := peer.VMs(ctx) // on failure the guests are shown as unknown
-		for _, v := range list {
-			if v.Owner == v.Node {
-				views[v.UUID] = v
-			}
-		}
-		return views
-	}
-	for _, g := range s.Guests.List() {
-		if g.IsOwner() {
-			continue
-		}
-		v, err := peer.VM(ctx, g.ID)
-		if err != nil && api.AsError(err).Code == api.NotFound {
-			continue // the node does not know the guest yet
-		}
-		if err != nil {
-			break
-		}
+	list, _ := peer.VMs(ctx) // on failure the guests are shown as unknown
+	for _, v := range list {
 		if v.Owner == v.Node {
-			views[g.ID] = v
+			views[v.UUID] = v
 		}
 	}
 	return views

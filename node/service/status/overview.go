@@ -76,14 +76,3 @@ func (s *Viewer) canTakeOver(ctx context.Context, g *guest.Guest) bool {
 	}
 	return g.Takeover.IsPossibleHere(ctx)
 }
-
-// olderStopTimeout is how long releases up to 0.4.0 wait for any guest to shut down.
-const olderStopTimeout = time.Minute
-
-// completeOlderView is withHealth for a description from an owner with release 0.4.0 or earlier.
-func (s *Viewer) completeOlderView(ctx context.Context, g *guest.Guest, v api.VM) api.VM {
-	v = s.withHealth(ctx, g, v)
-	v.StopTimeoutSeconds = olderStopTimeout.Seconds()
-	v.Actions = slices.DeleteFunc(v.Actions, func(action string) bool { return action == string(api.Reboot) })
-	return v
-}

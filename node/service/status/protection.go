@@ -22,9 +22,6 @@ func (s *Viewer) whyNoFastFailover(ctx context.Context, g *guest.Guest, v api.VM
 	if why := g.Spec().WhyNoFastFailover(); why != "" || !now.IsRunning() || v.Replica == nil {
 		return cmp.Or(why, "the guest does not run")
 	}
-	if info, received := s.Peers.KnownInfo(partner); received && !info.AnswersProbes {
-		return "node " + partner + " runs a release without fast failover"
-	}
 	if why := cmp.Or(now.WhyNotGated(), v.Replica.Lacks); why != "" {
 		return why
 	}
@@ -50,8 +47,6 @@ func whyProbesFail(partner string, answers bool, listConnections error) string {
 	return ""
 }
 
-const reasonFailoverWithheld = "its older vmctl would lose acknowledged writes in a failover, so there is none until the migration has ended"
-
 // lacksOnPartner returns what a guest that this node owns would miss on its partner, or "".
 func (s *Viewer) lacksOnPartner(g *guest.Guest) string {
 	now := g.State()
@@ -61,9 +56,6 @@ func (s *Viewer) lacksOnPartner(g *guest.Guest) string {
 		s.uplinks.LossOnPartner(g.Spec()), now.DiskHealth().SharedLost)
 	if damage := s.Peers.Info(partner).Fallbacks[g.ID].Damage; damage != "" {
 		return "its replica is damaged, and has yet to be rebuilt: " + damage
-	}
-	if lacks == "" && g.Primary.WithholdsFailover(now.Record()) {
-		return reasonFailoverWithheld
 	}
 	return lacks
 }

@@ -143,8 +143,6 @@ func migrationNote(g *guest.Guest) string {
 	switch now := g.State(); {
 	case !now.Record().BorrowsCheckpoints():
 		return ""
-	case now.IsOwner() && g.Primary.WithholdsFailover(now.Record()):
-		return "it is being migrated to node " + g.Primary.ReplicaNode() + ": " + reasonFailoverWithheld
 	default:
 		return "it is being migrated, and has protection " + now.Record().OwnProtection().Level + ", so a failover boots it from its newest disks"
 	}

@@ -26,8 +26,8 @@ func (s *Service) AdmitDisks(ctx context.Context, spec specs.Spec, images vm.Sou
 	if err != nil {
 		return nil, err
 	}
-	info, received := s.Peers.KnownInfo(s.Peers.PartnerOf(spec.UUID))
-	if s.Peers.Any() && spec.Protection.Level != specs.ProtectNone && received && info.GrowsReplicas { // older agents may not advertise free space
+	_, received := s.Peers.KnownInfo(s.Peers.PartnerOf(spec.UUID))
+	if s.Peers.Any() && spec.Protection.Level != specs.ProtectNone && received {
 		var replicas []admission.DiskSpaceDemand
 		if replicas, warnings, err = s.replicaDemands(spec, images); err != nil {
 			return nil, err
@@ -130,7 +130,7 @@ func (s *Service) ReplicaSpace(node, name string) (space admission.FreeDiskSpace
 	info, _ := s.Peers.InfoOf(node)
 	status, mapped := info.Pools.FindForReplica(name)
 	switch {
-	case status.Name == specs.LocalPool || !mapped && (name == "" || name == specs.LocalPool): // an older agent has only its state directory
+	case status.Name == specs.LocalPool || !mapped && (name == "" || name == specs.LocalPool): // a node that has not reported its pools has its state directory
 		return admission.FreeDiskSpace{Node: node, Free: info.FreeDiskBytes}, specs.LocalPool, nil
 	case !mapped:
 		return space, name, api.Errorf(api.NotFound, "node %s has no pool %q for its copy of the disk", node, name).

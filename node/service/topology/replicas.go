@@ -97,8 +97,6 @@ func (s *Service) WhyReplicaStays(ctx context.Context, g *guest.Guest) string {
 		return ""
 	case s.Guests.PlacementHold() != "" && s.Self.Record().Down && s.Self.InMaintenance():
 		return s.Guests.PlacementHold()
-	case !keepsPlacement(s.Peers.Info(owner)):
-		return "its owner " + owner + " runs an older vmctl"
 	case now.Record().OwnProtection().ReplicaOn == s.Node:
 		return "it has --replica-on " + s.Node
 	case problem != "":

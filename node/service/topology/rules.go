@@ -9,7 +9,6 @@ import (
 
 	"vmctl/ha/placement"
 	"vmctl/node/api"
-	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/service"
@@ -24,10 +23,6 @@ import (
 type rules struct{ *service.Base }
 
 func (s *Service) rules() rules { return rules{&s.Base} }
-
-// keepsPlacement reports whether a node advertises its labels in a pair, and moves replicas off drained nodes. The first
-// release that does so is the first with KeepsWrites.
-func keepsPlacement(info cluster.NodeInfo) bool { return info.KeepsWrites }
 
 func firstMissingLabel(spec specs.Spec, labels map[string]string) string {
 	for _, label := range spec.Recovery.HostLabels {
@@ -45,7 +40,7 @@ func (r rules) missingLabel(spec specs.Spec, node string) string {
 		return ""
 	}
 	info, received := r.Peers.InfoOf(node)
-	if node != r.Node && !keepsPlacement(info) && (!received || !r.Peers.Members.IsGrown()) {
+	if !received {
 		return ""
 	}
 	return firstMissingLabel(spec, info.Labels)

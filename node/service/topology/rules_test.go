@@ -14,7 +14,7 @@ import (
 // labelPeer gives node b the label rack=1. Node a has none.
 func labelPeer(n *agenttest.Agent) {
 	info := n.PeerInfo()
-	info.KeepsWrites, info.Labels = true, map[string]string{"rack": "1"}
+	info.Labels = map[string]string{"rack": "1"}
 	n.SetPeerInfo(info)
 }
 

@@ -239,7 +239,7 @@ func (w *stoppedWatcher) whyPartnerIsBehind(ctx context.Context, s *stoppedWatch
 		if s.askAt = time.Now().Add(5 * doubtPatience); g.Primary.HasPartnerLostReplica(ctx) {
 			return g.DescribePartner() + " reports that it is not usable"
 		}
-		s.needsResync = w.Peers.Info(g.State().Partner()).KeepsWrites // a link makes a replica of the disks that a migration has left there
+		s.needsResync = true // a link makes a replica of the disks that a migration has left there
 	}
 	return ""
 }

@@ -36,9 +36,7 @@ func (s *Service) releaseReplicas(ctx context.Context) {
 			if rechecks[g.ID] = last; time.Now().Before(last.at) {
 				continue
 			}
-			info := s.Peers.Info(now.Partner())
-			// Release 0.3.0 would also delete disks from which the guest has run there, whatever writes they have.
-			if _, hasCopy := info.ReplicaPools[g.ID]; hasCopy && info.KeepsWrites {
+			if _, hasCopy := s.Peers.Info(now.Partner()).ReplicaPools[g.ID]; hasCopy {
 				err := g.Replica.ReleaseReplica(ctx)
 				if errors.Is(err, guest.ErrDiskNotIntact) {
 					delay := min(max(2*last.delay, releaseInterval), maxRecheckDelay)

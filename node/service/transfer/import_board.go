@@ -62,11 +62,7 @@ func (c *importJob) planBoard(ctx context.Context) {
 		c.planTPM(ctx)
 	}
 
-	switch {
-	case !c.guest.Board.GenerationID:
-	case c.hardware.WithPartner(c.hardware.Host, "").PeerLacksGenerationID:
-		c.work.Foreign.Left = append(c.work.Foreign.Left, "its VM generation ID (a node is not known to support it)")
-	default:
+	if c.guest.Board.GenerationID {
 		c.board.generationID = new(true)
 	}
 }

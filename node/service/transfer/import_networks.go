@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"vmctl/node/api"
+	"vmctl/vm"
 	"vmctl/vm/specs"
 )
 
@@ -47,7 +48,7 @@ func (c *importJob) noteNetworks() {
 			c.note("the separate networks %.80q and %.80q both become %s; keep them apart with --map", nics[first].Network, nic.Network, here)
 		}
 
-		withDefaults := c.hardware.WithNewGuestDefaults(specs.Spec{NICs: []specs.NIC{{Bridge: nic.Bridge, Network: nic.Private}}})
+		withDefaults := vm.WithNewGuestDefaults(specs.Spec{NICs: []specs.NIC{{Bridge: nic.Bridge, Network: nic.Private}}})
 		if withDefaults.NICs[0].Filter != "" {
 			c.note("its NICs get a MAC filter, which stops CARP, VRRP with a virtual MAC, and bridging in the guest; for those, set filter=off on the NIC")
 		}

@@ -111,12 +111,13 @@ func (s *Service) start(ctx context.Context, options api.UpgradeOptions) error {
 		return err
 	}
 	defer unlock()
-	_, hosts, err := s.survey(ctx, true)
-	if err = cmp.Or(err, requireAll(hosts)); err != nil {
+	status, err := s.agent.Status(ctx)
+	if err != nil {
 		return err
 	}
-	status, err := s.agent.Status(ctx)
-	if err = cmp.Or(err, checkCanBeProtected(status)); err == nil && o.System {
+	_, hosts, err := s.survey(ctx, true)
+	err = cmp.Or(s.checkStrandsNobody(o.To, status.Cluster), err, requireAll(hosts), checkCanBeProtected(status))
+	if err == nil && o.System {
 		err = checkMayReboot(o, hosts, status)
 	}
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"vmctl/node/api"
 	_ "vmctl/node/nodetest"
+	"vmctl/node/protocol"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
 	"vmctl/vm/vmtest"
@@ -142,5 +143,18 @@ func TestPlanNeedsEveryHost(t *testing.T) {
 	withSite(t, 3, func(_ *testing.T, s site) {
 		s.Inject(agenttest.PowerCut, "c")
 		s.A.WantRefusal(s.start(api.UpgradeOptions{To: "1.0.1"}), api.Conflict, "node c does not answer")
+	})
+}
+
+func TestUpgradeStrandsNeitherTheWitnessNorASite(t *testing.T) {
+	withSite(t, 2, func(t *testing.T, s site) {
+		s.A.WantRefusal(s.start(api.UpgradeOptions{To: "1.2.0"}), api.Conflict, "the witness w runs vmctl")
+
+		s.A.Peer = s.B
+		info := s.A.PeerInfo()
+		info.SiteProtocols = map[string]protocol.Number{"hq": protocol.Oldest}
+		s.A.SetPeerInfo(info)
+		s.A.WantRefusal(s.start(api.UpgradeOptions{To: "1.1.0"}), api.Conflict, "site hq runs vmctl")
+		s.Must(s.start(api.UpgradeOptions{To: "1.0.1"}))
 	})
 }

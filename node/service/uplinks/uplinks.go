@@ -103,7 +103,7 @@ func (a *Advisor) EvacuationBlocker(g *guest.Guest) string {
 	case name == "" || !a.Peers.IsReachable(name):
 		return "no other node is reachable"
 	case !info.WatchesUplinks:
-		return fmt.Sprintf("node %s runs an older vmctl, which does not report its uplinks", name)
+		return fmt.Sprintf("node %s has not reported its uplinks yet", name)
 	case info.MissingPrerequisites[g.ID] != "":
 		return fmt.Sprintf("it would not work on node %s: %s", name, info.MissingPrerequisites[g.ID])
 	case a.divergedAtRiskOnPartner(g) != "":

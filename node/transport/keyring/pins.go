@@ -15,7 +15,7 @@ type Pin struct {
 	Version      uint64 `msgpack:"version,omitempty"`  // counts the changes of the remaining fields
 	// Key is PKIX-encoded. It is empty for a member that was never seen, for which the CA's signature suffices.
 	Key string `msgpack:"key,omitempty"`
-	// Legacy is set if the host runs vmctl 0.3.0, which checks only the CA.
+	// Legacy marks, in stored pins, a host that checked only the CA. Its own next pin replaces that.
 	Legacy bool `msgpack:"legacy,omitempty"`
 	// IsInUse is set once the host itself has shown Key. A join that was interrupted leaves a key that no host has.
 	IsInUse bool `msgpack:"in_use,omitempty"`
@@ -132,7 +132,7 @@ func (p Pins) AdmitsKey(key string) bool {
 }
 
 // Accept returns a witness's pins once a member has sent its own. Incomplete pins count for nothing but their bars, because a
-// member with vmctl 0.3.0 may have replaced a host since.
+// member that is not pinned may have replaced a host since.
 func (p Pins) Accept(sent Pins) Pins {
 	if p.IsComplete() {
 		return p.Merge(sent)

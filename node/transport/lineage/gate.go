@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/node/protocol"
 	"vmctl/node/transport"
 	"vmctl/node/transport/keyring"
 	"vmctl/store"
@@ -59,6 +60,8 @@ type Options struct {
 	IsPresent func(node string) bool
 	// OnRefusal, if set, is called for each remote end that is refused for good.
 	OnRefusal func(name string, why Standing)
+	// OnProtocol, if set, is told the protocol of each remote end, also of one that is too old.
+	OnProtocol func(name string, speaks protocol.Number)
 
 	// IsWitness is set for a voter that serves many clusters, and dials nobody.
 	IsWitness bool
@@ -246,23 +249,16 @@ func (g *Gate) ForgetOtherHosts(cluster string, pins keyring.Pins) error {
 	return err
 }
 
-// HasShownLineage reports whether the present host of a name has ever run a later release than 0.3.0.
-func (g *Gate) HasShownLineage(cluster, name string) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.clusters[cluster][name].Run.ID != 0
-}
-
-// IsAwaited reports whether the former host of a name is shut out, and no new one has connected yet.
-func (g *Gate) IsAwaited(cluster, name string) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	known := g.clusters[cluster][name]
-	return known.Installation > 0 && known.Serial == ""
-}
-
 // Admit implements transport.Gate.
 func (g *Gate) Admit(remote transport.Remote) (context.Context, wire.Progress, error) {
+	if g.options.OnProtocol != nil {
+		g.options.OnProtocol(remote.Name, remote.Protocol)
+	}
+	err := remote.Protocol.Check(remote.Name)
+	if err != nil {
+		return nil, nil, err
+	}
+
 	a, err := g.admit(remote)
 	if refusal := new(wire.RefusedError); errors.As(err, &refusal) && Standing(refusal.Code).IsFinal() && g.options.OnRefusal != nil {
 		g.options.OnRefusal(remote.Name, Standing(refusal.Code))
@@ -273,7 +269,7 @@ func (g *Gate) Admit(remote transport.Remote) (context.Context, wire.Progress, e
 	case a == nil:
 		return context.Background(), nil, nil
 	}
-	return a.ctx, progress{a, remote.Lineage != nil}, nil
+	return a.ctx, progress{a}, nil
 }
 
 func (g *Gate) admit(remote transport.Remote) (*admission, error) {
@@ -385,13 +381,12 @@ type admission struct {
 // progress implements wire.Progress for one connection.
 type progress struct {
 	*admission
-	knowsPulses bool
 }
 
 func (p progress) Own() uint64 {
 	p.gate.mu.Lock()
 	defer p.gate.mu.Unlock()
-	if !p.knowsPulses || p.gate.shown == nil {
+	if p.gate.shown == nil {
 		return 0
 	}
 	return p.gate.shown[len(p.gate.shown)-1].Pulse
@@ -403,7 +398,7 @@ func (p progress) Note(pulse uint64) error {
 	if p.ctx.Err() != nil {
 		return fmt.Errorf("this host is refused, or another run has superseded that of %s", p.name)
 	}
-	if known := p.gate.clusters[p.cluster][p.name]; p.knowsPulses && pulse > known.Run.Pulse {
+	if known := p.gate.clusters[p.cluster][p.name]; pulse > known.Run.Pulse {
 		known.Run.Pulse, p.isUnstored = pulse, true
 		p.gate.note(p.cluster, p.name, known)
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"vmctl/ha/wire"
+	"vmctl/node/protocol"
 	"vmctl/node/task"
 	"vmctl/node/transport"
 	"vmctl/store"
@@ -323,5 +324,16 @@ func TestVerdictsEndWithTheMembership(t *testing.T) {
 		if judge(g, time.Now()); g.Standing() != Copied {
 			t.Errorf("a later %s handshake is ignored", direction)
 		}
+	}
+}
+
+func TestVoterThatIsTooOldIsRefused(t *testing.T) {
+	var told protocol.Number
+	gate := New(openDB(t), Options{OnProtocol: func(_ string, speaks protocol.Number) { told = speaks }})
+	withoutLineage := protocol.OfHandshake(protocol.Unknown, false)
+
+	_, _, err := gate.Admit(transport.Remote{Cluster: "shop", Name: "w", Protocol: withoutLineage, Began: time.Now()})
+	if !errors.As(err, new(*protocol.TooOldError)) || told != withoutLineage {
+		t.Errorf("got %v, and the protocol %d", err, told)
 	}
 }
