@@ -17,7 +17,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	defaultKDF.Passes, defaultKDF.Memory = 1, 64 // a cheap KDF keeps the tests fast
+	UseCheapKDF()
 	os.Exit(shmtest.RunTestsOnTmpfs(m))
 }
 

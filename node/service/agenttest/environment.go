@@ -63,7 +63,7 @@ func (e Environment) Etcd(string) registry.Etcd {
 	intercept := func(write func() error) error {
 		return e.process.interceptCommit(func() string { return "etcd" }, write)
 	}
-	return &etcdtest.Agent{Site: &e.agent.Site.etcd, Host: e.settings.Name, IsDead: e.process.hasDied, InterceptWrite: intercept}
+	return &etcdtest.Agent{Site: &e.agent.Site.etcd, Host: e.agent.machine.name, IsDead: e.process.hasDied, InterceptWrite: intercept}
 }
 
 func (e Environment) Watchdog(fence.WatchdogConfig) fence.HostWatchdog { return &e.agent.Watchdog }

@@ -12,6 +12,7 @@ import (
 	"sync"
 
 	"vmctl/ha/wire"
+	"vmctl/snapshot/repository"
 	"vmctl/store"
 )
 
@@ -180,6 +181,7 @@ var machinesByStateDir sync.Map
 func init() {
 	store.InterceptCommit = interceptCommit
 	wire.BeforeSend = interceptSend
+	repository.UseCheapKDF()
 }
 
 func interceptCommit(path string, commit func() error) error {
