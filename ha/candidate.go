@@ -175,6 +175,7 @@ func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 		c.learnRecord(m.Record)
 		return
 	}
+	g.witnessRecord = recordSummary{m.Record.Epoch, m.Record.Rev, m.Record.Outdated}
 	current := g.rec.Owner != c.self && g.rec.Promised == 0 && m.Epoch == g.rec.Epoch+1 &&
 		g.cand.firstAskSeq != 0 && m.Seq >= g.cand.firstAskSeq
 	if !current {

@@ -159,6 +159,8 @@ func (c *LeaseCore) handle(ev Event) {
 		c.promote(e)
 	case TakeOverStopped:
 		c.takeOverStopped(e)
+	case QueryStopped:
+		c.queryStopped(e)
 	case Switchover:
 		c.switchOver(e)
 	case Cede:

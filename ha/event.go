@@ -147,6 +147,12 @@ type Promote struct {
 	AcceptOutdated bool
 }
 
+// QueryStopped has the standby ask the witness about a stopped guest, without any claim. The answer shows in GuestStatus.Outdated.
+type QueryStopped struct {
+	ID    uint64
+	Guest GuestID
+}
+
 // TakeOverStopped asks the standby to take a stopped guest over from an owner that is lost. It needs the same votes as a
 // failover. The caller vouches that its replica of the given epoch is consistent and durable. After CodeConflict, a later
 // request may succeed.
@@ -207,6 +213,7 @@ func (TakeOverCompleted) event()    {}
 func (Fenced) event()               {}
 func (Promote) event()              {}
 func (TakeOverStopped) event()      {}
+func (QueryStopped) event()         {}
 func (Switchover) event()           {}
 func (Cede) event()                 {}
 func (EndCededSeat) event()         {}
@@ -228,6 +235,8 @@ func requestID(ev Event) uint64 {
 	case Promote:
 		return e.ID
 	case TakeOverStopped:
+		return e.ID
+	case QueryStopped:
 		return e.ID
 	case Switchover:
 		return e.ID

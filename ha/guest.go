@@ -21,6 +21,15 @@ type guest struct {
 type nodeRoles struct {
 	hold ownerState
 	cand candidacy
+
+	// witnessRecord is from the witness's last answer to a pre-vote. It affects only the status.
+	witnessRecord recordSummary
+}
+
+// recordSummary says whether a version of a GuestRecord has an outdated replica.
+type recordSummary struct {
+	epoch, rev uint64
+	outdated   bool
 }
 
 // copyGuests returns a deep copy of src that reuses dst's memory. It overwrites every nodeRoles

@@ -70,6 +70,7 @@ func (c *LeaseCore) status(guests []guest) LeaseCoreStatus {
 			IsWantedByVoters:  g.rec.Bound != "" && (g.rec.Run || g.hold.stopRev > g.hold.settledRev),
 		}
 		gs.Outdated = gs.Outdated || g.hold.isUnattached // promise no failover before the new standby has confirmed its replica
+		gs.Outdated = gs.Outdated || g.isOutdatedAtWitness()
 		if g.lastGranted != c.start {
 			gs.LastGranted = g.lastGranted
 		}

@@ -27,6 +27,29 @@ func (c *LeaseCore) takeOverStopped(e TakeOverStopped) {
 	}
 }
 
+// queryStopped sends a pre-vote whose answer starts nothing, because no candidacy waits for it.
+func (c *LeaseCore) queryStopped(e QueryStopped) {
+	c.reply(e.ID, OK, "")
+	g := c.find(e.Guest)
+	witness := c.cluster.witness()
+	if g == nil || witness == "" || g.rec.Gone || g.rec.Run || g.rec.Owner != c.peer() {
+		return
+	}
+	if g.cand.hasRequest() || g.cand.firstAskSeq != 0 || g.rec.Promised != 0 {
+		return
+	}
+
+	c.emit(Send{To: witness, Message: FailoverPreVote{
+		From: c.self, Boot: c.boot, Seq: c.nextSeq(), Guest: g.rec.Guest, Epoch: g.rec.Epoch + 1, Record: g.rec.shared(), Stopped: true,
+	}})
+}
+
+// isOutdatedAtWitness reports whether the owner of a stopped guest has outdated the replica in a version that this node has missed.
+func (g *guest) isOutdatedAtWitness() bool {
+	seen := g.witnessRecord
+	return !g.rec.Run && seen.outdated && seen.epoch == g.rec.Epoch && seen.rev > g.rec.Rev
+}
+
 // refusalCode returns the code with which a verdict ends the pending request for a guest. A TakeOverStopped request gets
 // CodeConflict if it is worth repeating.
 func (c *LeaseCore) refusalCode(g *guest, verdict LeaseVerdict) ReplyCode {

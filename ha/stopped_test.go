@@ -59,3 +59,24 @@ func TestTakeOverStopped(t *testing.T) {
 		})
 	}
 }
+
+func TestQueryStoppedOnlyInforms(t *testing.T) {
+	for _, isOutdated := range []bool{false, true} {
+		b := newHarness(t, ModeWitness)
+		b.addProtectedGuest()
+		b.feed(nodeA, SetRun{Guest: "web"})
+		b.partition(nodeA, nodeB)
+		if isOutdated {
+			b.feed(nodeA, ReplicaState{Guest: "web", Epoch: 1})
+		}
+		b.stop(nodeA)
+		b.run(10 * time.Second)
+
+		b.feed(nodeB, QueryStopped{ID: 9, Guest: "web"})
+		b.run(10 * time.Second)
+		got := b.core[nodeB].Status().Guests[0]
+		if got.Outdated != isOutdated || got.Owner != nodeA || got.Promised != 0 {
+			t.Errorf("outdated at the witness is %v, and the standby has %+v:\n%s", isOutdated, got, &b.log)
+		}
+	}
+}

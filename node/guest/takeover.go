@@ -63,6 +63,14 @@ func (tk *Takeover) IsPossibleHere(ctx context.Context) bool {
 	return err == nil && len(core.Guests) == 1 && !NeedsPromotionIfStopped(core, core.Guests[0])
 }
 
+// AskThirdVote lets IsPossibleHere know whether the lost owner of a stopped guest has outdated the replica at the third vote alone.
+func (tk *Takeover) AskThirdVote(ctx context.Context) error {
+	if tk.TakeoverNode(ctx) != tk.guest.NodeName() {
+		return nil
+	}
+	return tk.lease.RequestFromLeaseCore(ctx, func(id uint64, guest ha.GuestID) ha.Event { return ha.QueryStopped{ID: id, Guest: guest} })
+}
+
 // NeedsPromotionIfStopped reports whether the lease core would refuse to take a stopped guest over, however long its owner is silent.
 func NeedsPromotionIfStopped(core ha.LeaseCoreStatus, guest ha.GuestStatus) bool {
 	hasMissedStop := guest.Run // this node has learned of it through a third one

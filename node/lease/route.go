@@ -106,6 +106,9 @@ func (d *Driver) route(in input) (_ input, ok bool) {
 	case ha.TakeOverStopped:
 		resolve(&e.Guest, e.ID)
 		in.event = e
+	case ha.QueryStopped:
+		resolve(&e.Guest, e.ID)
+		in.event = e
 	case ha.TakeOverCompleted:
 		resolve(&e.Guest, 0)
 		in.event = e

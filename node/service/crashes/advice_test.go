@@ -48,16 +48,8 @@ func (s *site) readAdvice() (all []advice, _ error) {
 	return all, nil
 }
 
-// outdatedElsewhere matches the one refusal that a host cannot foresee. Only a command asks the third vote about a stopped guest.
-var outdatedElsewhere = regexp.MustCompile(`node (\w+) cannot take it over: the third vote does not agree to a failover: the replica lacks`)
-
 func (s *site) follow(a advice) error {
-	result := clitest.Run(s.Agent(a.host), a.command)
-	err := result.Err()
-	refusal := outdatedElsewhere.FindStringSubmatch(result.Stderr)
-	if refusal != nil && clitest.Find(result.Stderr, "ha promote") != "" {
-		err = clitest.FollowAll(s.Agent(refusal[1]), result.Stderr)
-	}
+	err := clitest.Run(s.Agent(a.host), a.command).Err()
 	if err != nil {
 		return fmt.Errorf("the printed advice fails: %w", err)
 	}

@@ -18,6 +18,8 @@ import (
 // until maintenance ends. bootID identifies the host boot, so restarting only the agent starts
 // nothing. Until ctx is done, it then takes care of the stopped guests of hosts that do not return.
 func (p *Power) Autostart(ctx context.Context, bootID string) {
+	defer task.Start(ctx, p.askThirdVotes)()
+
 	if p.Self.HostRebooted(bootID) {
 		for p.Self.InMaintenance() && ctx.Err() == nil {
 			wait.Sleep(ctx, time.Second)
@@ -48,6 +50,15 @@ func (p *Power) Autostart(ctx context.Context, bootID string) {
 				p.autostartInPlaceOf(ctx, node)
 				p.reprotectStoppedGuestsOf(ctx, node)
 			}
+		}
+	})
+}
+
+// askThirdVotes keeps the advice for the stopped guests of silent hosts true, until ctx is done.
+func (p *Power) askThirdVotes(ctx context.Context) {
+	task.Every(ctx, time.Second, func() {
+		for _, g := range p.Guests.ListInvolved() {
+			_ = g.Takeover.AskThirdVote(ctx) // repeated in a second
 		}
 	})
 }
