@@ -95,7 +95,7 @@ func (o *Operation) Plan(params operation.Params) {
 func (o *Operation) Store() error {
 	err := o.all.guest.UpdateOwnedRecord(o.AddTo)
 	if errors.Is(err, state.ErrNotOwned) {
-		return errNotOwned(o.all.guest, "begin the "+o.record().Noun()+" of")
+		return errNotOwnedFor(o.all.guest, "begin the "+o.record().NounOf(o.all.guest.Name()))
 	}
 	return err
 }
@@ -221,7 +221,7 @@ func (o *Operation) checkSurvivesFailover() error {
 	default:
 		return nil
 	}
-	return model.Errorf(model.Unreachable, "the %s of %s may be undone by a failover: %s", o.record().Noun(), g.Name(), reason).
+	return model.Errorf(model.Unreachable, "the %s may be undone by a failover: %s", o.record().NounOf(g.Name()), reason).
 		WithHint("`vmctl vm show %s` on its owner shows whether it has taken effect.", g.Name())
 }
 

@@ -227,7 +227,7 @@ func (all *Operations) Abandon(id string) (found bool, _ error) {
 			continue
 		}
 		if operation.OfKind(operation.Migrate, operation.InstantRestore, operation.MoveSite)(holder.Record) {
-			return true, refuse(g, "cancel the "+holder.Noun()+" of", "it ends by itself")
+			return true, model.Errorf(model.Conflict, "cancel the %s: it ends by itself", holder.NounOf(g.Name()))
 		}
 		if err := g.UpdateOwnedRecord(func(r *records.Guest) { r.Operations = r.Operations.Without(holder.Is) }); err != nil {
 			return true, err
@@ -271,8 +271,13 @@ func errInTheWay(g *state.Guest, attempt string, kind operation.Kind, holder ope
 }
 
 func errNotOwned(g *state.Guest, attempt string) error {
+	return errNotOwnedFor(g, attempt+" "+g.Name())
+}
+
+// errNotOwnedFor is errNotOwned for an attempt that names the guest already.
+func errNotOwnedFor(g *state.Guest, attempt string) error {
 	if g.IsRemoved() {
-		return model.Errorf(model.NotFound, "%s %s: it has been removed", attempt, g.Name())
+		return model.Errorf(model.NotFound, "%s: it has been removed", attempt)
 	}
-	return refuse(g, attempt, "it belongs to node %s now", g.OwnerName()).WithHint("Try again.")
+	return model.Errorf(model.Conflict, "%s: it belongs to node %s now", attempt, g.OwnerName()).WithHint("Try again.")
 }

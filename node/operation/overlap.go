@@ -149,6 +149,20 @@ func decide(request Record, needs Resource, holder Holder) Verdict {
 // Noun names the operation, as in "removal of disk data".
 func (r Record) Noun() string { return r.expand(cmp.Or(rules[r.Kind].noun, string(r.Kind))) }
 
+// NounOf names the operation and its guest, as in "migration of web to node b". After its commit, a renaming has only the new name.
+func (r Record) NounOf(guestName string) string {
+	subject, target, hasTarget := strings.Cut(cmp.Or(rules[r.Kind].noun, string(r.Kind)), " to ")
+	if !hasTarget {
+		return r.Noun() + " of " + guestName
+	}
+
+	target = r.expand(target)
+	if r.Kind == Rename && target == guestName {
+		return r.Noun()
+	}
+	return subject + " of " + guestName + " to " + target
+}
+
 // Obstacle says why the operation is in the way of a request of the given kind, and names its job.
 func (r Record) Obstacle(to Kind) string {
 	text := r.expand(rules[r.Kind].doing)

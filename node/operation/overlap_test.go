@@ -78,3 +78,16 @@ func TestWhatAUserWroteStaysText(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestNounOfPutsTheGuestBeforeTheTarget(t *testing.T) {
+	for want, record := range map[string]Record{
+		"renaming of web to shop":     {Kind: Rename, Name: "shop"},
+		"renaming to web":             {Kind: Rename, Name: "web"},
+		"migration of web to node b":  {Kind: Migrate, Destination: "b"},
+		"removal of disk data of web": {Kind: RemoveDisk, Disk: "data"},
+	} {
+		if got := record.NounOf("web"); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
