@@ -112,6 +112,11 @@ func DamagedImage(ctx context.Context, g *Guest, attempt string) error {
 // RefuseIfDamaged is like DamagedImage for some of the guest's disks.
 func (im *Images) RefuseIfDamaged(ctx context.Context, attempt string, disks []specs.Disk) error {
 	g := im.guest
+	err := refuseIfGivenUp(g, attempt)
+	if err != nil {
+		return err
+	}
+
 	damage, err := im.damageOf(ctx, disks)
 	if damage == "" {
 		return err

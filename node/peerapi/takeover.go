@@ -46,6 +46,10 @@ func (r Router) TakeOverForCommand(ctx context.Context, guestName string) (isOwn
 
 	refusal := api.Errorf(api.Unreachable, "%s belongs to node %s, and that node does not answer; node %s cannot take it over: %s",
 		guestName, owner, r.node, r.peers.WithVoterNames(api.AsError(err).Message))
+	unfit := r.guests.CheckPromotable(g)
+	if unfit != nil {
+		return false, refusal.WithHint("%s", api.AsError(unfit).Hint)
+	}
 	if g.Secondary.DamageToAccept(ctx) != nil {
 		return false, refusal.WithHint("Bring node %s back: it has the intact disks. If it is off and lost for good, "+
 			"`vmctl ha promote %s --confirm-peer-off --accept-loss` on node %s takes the damaged replica as it is.", owner, guestName, r.node)

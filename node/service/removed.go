@@ -30,24 +30,45 @@ func (b *Base) OtherNodeWithReplica(g *guest.Guest) string {
 // AdviseRecovery names the commands that bring back a guest whose owner was removed.
 func (b *Base) AdviseRecovery(g *guest.Guest) string {
 	name := g.Name()
-	now := g.State()
-	if now.HasCopy() {
+	if b.Guests.CheckPromotable(g) == nil {
 		return b.advisePromotion(b.PromoteCommandFor(context.Background(), g))
 	}
-	if node := b.OtherNodeWithReplica(g); node != "" {
+
+	node := b.OtherNodeWithReplica(g)
+	if node != "" && !b.Guests.IsSettled(g) && b.Peers.IsReachable(node) {
+		return fmt.Sprintf("Its replica on node %s may be incomplete. `vmctl --node %[1]s ha why %s` says how to continue.", node, name)
+	}
+	if node != "" {
 		return b.advisePromotion(b.PromoteCommandOn(node, g))
 	}
 
-	removal := fmt.Sprintf("`vmctl vm rm %s --force`", name)
-	if g.Spec().Locked {
-		removal = fmt.Sprintf("`vmctl vm set %s --locked=false` and %s", name, removal)
-	}
-	if now.LocalState().HasDisks() {
+	removal := removalCommands(g)
+	if g.State().LocalState().HasDisks() {
 		return fmt.Sprintf("This node has an incomplete or outdated copy of its disks, which cannot be promoted. Save that copy if you need it "+
 			"(by default it is in %s), because removing the guest with %s deletes it. If it has a backup, `vmctl backup restore %s` then restores it.",
 			g.Layout.DisksDir(), removal, name)
 	}
 	return fmt.Sprintf("It has no replica. Remove it with %s. If it has a backup, `vmctl backup restore %s` then restores it.", removal, name)
+}
+
+// AdviseRecoveryOfDisowned names the commands that bring back a guest without a replica, which its owner's present host does not know
+// as its own.
+func (b *Base) AdviseRecoveryOfDisowned(g *guest.Guest, owner string) string {
+	return fmt.Sprintf("If `vmctl --node %s vm register` lists its files, register them. Otherwise remove it with %s. "+
+		"If it has a backup, `vmctl backup restore %s` then restores it.", owner, removalCommands(g), g.Name())
+}
+
+// HasNoReplica reports whether no member has a replica of a guest.
+func (b *Base) HasNoReplica(g *guest.Guest) bool {
+	return !g.HasConfiguredProtection() || b.Peers.IsRemoved(b.StandbyOf(g.State()))
+}
+
+func removalCommands(g *guest.Guest) string {
+	removal := fmt.Sprintf("`vmctl vm rm %s --force`", g.Name())
+	if g.Spec().Locked {
+		return fmt.Sprintf("`vmctl vm set %s --locked=false` and %s", g.Name(), removal)
+	}
+	return removal
 }
 
 // advisePromotion leaves it to the status to say what a promotion needs while further hosts are silent.

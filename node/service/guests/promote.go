@@ -53,11 +53,8 @@ func (p *Power) promote(ctx context.Context, guestName string, confirmPeerOff bo
 	}
 	if now := g.State(); now.IsUnseated() {
 		return api.VM{}, api.Errorf(api.Conflict, "promote %s: its replica is on node %s", g.Name(), p.StandbyOf(now)).WithHint("Run the command there.")
-	} else if isPartnerOff && !now.IsOwner() && !now.HasCopy() {
-		return api.VM{}, api.Errorf(api.Conflict, "promote %s: node %s has no replica of its disks", g.Name(), p.Node).
-			WithHint("Bring node %s back, or restore a backup with `vmctl backup restore %s --as NEW-NAME`.", now.Owner(), g.Name())
-	} else if isPartnerOff {
-		if err := p.topology.Current().CheckPromotable(g); err != nil {
+	} else if isPartnerOff && !now.IsOwner() {
+		if err := p.Guests.CheckPromotable(g); err != nil {
 			return api.VM{}, err
 		}
 	}

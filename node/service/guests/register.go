@@ -119,8 +119,7 @@ func (r *Registrar) findOrphans() (list []orphanDir, err error) {
 // isOwnerless reports whether no node is known to own a guest, or only removed nodes have had it.
 func (r *Registrar) isOwnerless(g *guest.Guest) bool {
 	now := g.State()
-	hasNoReplica := !g.HasConfiguredProtection() || r.Peers.IsRemoved(r.StandbyOf(now))
-	return now.Owner() == "" || (r.Peers.IsRemoved(now.OwnerName()) && hasNoReplica)
+	return now.Owner() == "" || (r.Peers.IsRemoved(now.OwnerName()) && r.HasNoReplica(g))
 }
 
 // isRecorded reports whether the database has a record of the guest, as it does during a removal.
@@ -275,6 +274,13 @@ func (r *Registrar) reclaim(ctx context.Context, name string) error {
 	epoch, err := r.lastEpoch(ctx, f, false)
 	if err != nil {
 		return err
+	}
+
+	if !mayBeOurs {
+		err = g.GiveUpCopy()
+		if err != nil {
+			return err
+		}
 	}
 	return r.takeOwnership(ctx, f, g, epoch+2, false)
 }

@@ -235,6 +235,7 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 		}
 	}
 	s.awaitKeys(ctx, node)
+	s.awaitEtcdWithout(ctx, node)
 	view, err := s.afterChange(ctx)
 	view.Warnings, view.Exposed = append(view.Warnings, warnings...), exposed
 	view.Warnings = append(view.Warnings, s.describeStrandedGuests(node)...)
@@ -242,6 +243,25 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 		view.Warnings = append(view.Warnings, "until they have new replicas, these guests are unprotected: "+strings.Join(replicated, ", "))
 	}
 	return view, err
+}
+
+// awaitEtcdWithout gives etcd's leader the time to remove a node's member, so that the command's result does not list it.
+func (s *Service) awaitEtcdWithout(ctx context.Context, node string) {
+	ctx, cancel := context.WithTimeout(ctx, etcdChangeTime)
+	defer cancel()
+	for {
+		changed := s.Peers.Members.Changed()
+		roster := s.Peers.Members.Roster()
+		if !roster.IsActive() || !slices.ContainsFunc(roster.Etcd, func(m records.EtcdMember) bool { return m.Node == node }) {
+			return
+		}
+
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 // describeStrandedGuests says how to recover each guest that a removed node still owns.

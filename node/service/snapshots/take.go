@@ -187,7 +187,7 @@ func (s *Service) capture(ctx context.Context, g *guest.Guest, store *snapshot.S
 func (s *Service) captureInStep(ctx context.Context, g *guest.Guest, store *snapshot.Store,
 	options captureOptions,
 ) (t snapshot.PutRequest, captured *replication.SnapshotCapture, err error) {
-	if err := g.RefuseIf(ctx, "take a snapshot of", guest.InTransition); err != nil {
+	if err := g.RefuseIf(ctx, "take a snapshot of", guest.InTransition, guest.GivenUpCopy); err != nil {
 		return t, nil, err
 	}
 	m, err := g.WaitForStart(ctx)

@@ -65,7 +65,7 @@ func (s *Viewer) promotionAdvice(ctx context.Context, g *guest.Guest) *api.Manua
 		advice.Cost = ownerPromotionCost(g.Name(), partner, now.IsRunning(), now.IsReplicaOutdatedConfirmed())
 		return advice
 	}
-	if !now.HasCopy() || s.topology.Current().CheckPromotable(g) != nil {
+	if s.Guests.CheckPromotable(g) != nil {
 		return nil // there is no replica that the command would accept
 	}
 	if damage != nil {

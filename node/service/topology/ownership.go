@@ -10,8 +10,6 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/guest"
 	"vmctl/node/peerapi"
-	"vmctl/node/replication"
-	"vmctl/node/state"
 )
 
 // Promote asks every other node what it knows of the guest, and then has the lease core decide.
@@ -77,22 +75,7 @@ func (t *grown) reservedSeat(ctx context.Context, g *guest.Guest) (_ *uint64, ha
 	return &entry.Seat, true
 }
 
-// hasUnfinishedFirstCopy reports whether the local replica has never been complete. Promoting it would
-// end with the deletion of the guest's previous replica.
-func hasUnfinishedFirstCopy(now state.State) bool {
-	point, _ := replication.LastConsistentState(&now)
-	return !now.IsOwner() && !isSettled(now) && point.To == api.FallbackNothing
-}
-
-func (t *grown) CheckPromotable(g *guest.Guest) error {
-	now := g.State()
-	if !hasUnfinishedFirstCopy(now) {
-		return nil
-	}
-	return api.Errorf(api.Conflict, "promote %s: the first copy of its disks to node %s is incomplete", g.Name(), t.Node).
-		WithHint("Bring node %s back, or restore a backup. The host of an earlier replica still has older disks, in guests/%s/disks of its state directory.",
-			now.Owner(), g.ID)
-}
+func (t *grown) CheckPromotable(g *guest.Guest) error { return t.Guests.CheckPromotable(g) }
 
 func (t *grown) LastEpochOf(ctx context.Context, o Orphan) (uint64, error) {
 	if owner := o.Guest.State().Owner(); !t.Peers.IsExpelled(string(owner)) && !t.hasNoOwner(ctx, o) {
