@@ -40,7 +40,7 @@ func haCommand() *cli.Command {
 				confirmOffFlag(),
 				&cli.BoolFlag{
 					Name: "remove-off-hosts", DisableDefaultText: true,
-					Usage: "first remove the nodes that are off from the cluster, for good",
+					Usage: "first remove the nodes that are off from the cluster, for good; they must stay off, or their guests run twice",
 				},
 				&cli.BoolFlag{Name: "accept-loss", Usage: "use a damaged replica as it is, because the owner is lost for good", DisableDefaultText: true},
 			},
@@ -418,7 +418,8 @@ func printPromotionAdvice(w io.Writer, promotions ...api.ManualFailoverAdvice) {
 	fmt.Fprintf(w, "\nDo not do this if %s is still running: two copies of a guest would write, and both would be damaged.\n", peer)
 	if slices.ContainsFunc(promotions, func(o api.ManualFailoverAdvice) bool { return o.RemovesHosts }) {
 		fmt.Fprintf(w, "etcd cannot rule out a newer replica elsewhere, so the command removes %s from the cluster for good. "+
-			"If you can switch the hosts on again, do that instead.\n\n", strings.Join(off, " and "))
+			"If you can switch the hosts on again, do that instead. "+
+			"Otherwise keep them off: while they reach only each other, they cannot know of that, and run their guests.\n\n", strings.Join(off, " and "))
 		return
 	}
 	fmt.Fprintf(w, "Alternatively, switch %s on again; then no command is needed. "+
