@@ -35,7 +35,7 @@ func targetAddCommand(name, usage string) *cli.Command {
 	return &cli.Command{
 		Name: name, Usage: usage, ArgsUsage: "NAME dir:PATH|s3:URL",
 		Description: "Adding a new target creates an encrypted repository. If you lose the key, the backups cannot be\nrecovered. " +
-			"The key is shown only once: store it where it survives the loss of all hosts.\n\n" +
+			"Store the key where it survives the loss of all hosts.\n\n" +
 			"Adding a target that already holds backups requires its key, and works on any host. The target\n" +
 			"is configured on all nodes.\n" +
 			"\n" +
@@ -125,8 +125,8 @@ func targetAdd(c *cli.Context) error {
 			fmt.Fprintf(w, "\n"+
 				"   key: %s\n"+
 				"\n"+
-				"The backups cannot be recovered without this key. It is not shown again%s.\n",
-				target.Key, ifElse(stored, "; it was saved to "+file, ": store it somewhere other than on this cluster's hosts"))
+				"The backups cannot be recovered without this key. %s.\n",
+				target.Key, ifElse(stored, "It was saved to "+file, "Store it somewhere other than on this cluster's hosts"))
 		}
 	})
 }
