@@ -6,7 +6,7 @@ import "testing"
 
 // TestSATADiskReturnsToQcow2 migrates a guest away from the user's qcow2 file, and back.
 func TestSATADiskReturnsToQcow2(t *testing.T) {
-	runFaults(t, currentBinary, formWithLongLeases, []fault{{"a stopped guest", "the file stays outdated", func(s *site) string {
+	runFaults(t, formWithLongLeases, []fault{{"a stopped guest", func(s *site) string {
 		u := withUserDisk(s, "office", "qcow2")
 		u.mustRun(s.A, "vm", "set", u.guest, "--bus", "sata")
 		u.mustRun(s.A, "migrate", u.guest)
