@@ -81,7 +81,13 @@ func TestPlannedMove(t *testing.T) {
 	c.expectRefusal(third, "ha promote till --confirm-peer-off", "its replica is on node b")
 	c.powerCut(c.A)
 	c.runSoon(c.B, "vm set till --resync-rate 0")
-	c.waitForPair("till", c.B, third)
+	c.eventually(func() error { // the cluster as a whole is not protected while etcd lacks a member
+		guests, err := c.WaitUntilProtected(ctx, c.guests, patience)
+		if v := guests["till"]; err == nil && (v.Owner != c.B.Name || v.Replica.Node != third.Name) {
+			return fmt.Errorf("till runs on %s and has its replica on %s", v.Owner, v.Replica.Node)
+		}
+		return err
+	})
 	c.powerOn(c.A)
 	c.waitForPair("till", c.B, third)
 
