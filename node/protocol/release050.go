@@ -60,21 +60,21 @@ func (*yes) UnmarshalMsgpack([]byte) error { return nil }
 type NodeFlags struct {
 	SpecFields []string `msgpack:"words,omitempty"`
 
-	GrowsReplicas       yes  `msgpack:"grows"`
-	HasLedgers          yes  `msgpack:"ledgers"`
-	FinalizesMigrations yes  `msgpack:"moves"`
-	StoresSnapshots     yes  `msgpack:"snapshots"`
-	BuffersOutput       yes  `msgpack:"holds"`
-	SupportsS3Options   yes  `msgpack:"buckets"`
-	ListsGuestsLocally  yes  `msgpack:"lists"`
-	ChecksReplicas      yes  `msgpack:"checks_replicas"`
-	KeepsWrites         bool `msgpack:"keeps_writes"`
-	KeepsPendingChanges yes  `msgpack:"keeps_pending"`
-	TakesOverInDrills   yes  `msgpack:"drills"`
-	AnswersProbes       yes  `msgpack:"answers_probes"`
-	ReplicatesToSites   yes  `msgpack:"replicates_to_sites"`
-	MergesSettings      yes  `msgpack:"merges_settings"`
-	Seats               yes  `msgpack:"seats"`
+	GrowsReplicas       yes `msgpack:"grows"`
+	HasLedgers          yes `msgpack:"ledgers"`
+	FinalizesMigrations yes `msgpack:"moves"`
+	StoresSnapshots     yes `msgpack:"snapshots"`
+	BuffersOutput       yes `msgpack:"holds"`
+	SupportsS3Options   yes `msgpack:"buckets"`
+	ListsGuestsLocally  yes `msgpack:"lists"`
+	ChecksReplicas      yes `msgpack:"checks_replicas"`
+	KeepsWrites         yes `msgpack:"keeps_writes"`
+	KeepsPendingChanges yes `msgpack:"keeps_pending"`
+	TakesOverInDrills   yes `msgpack:"drills"`
+	AnswersProbes       yes `msgpack:"answers_probes"`
+	ReplicatesToSites   yes `msgpack:"replicates_to_sites"`
+	MergesSettings      yes `msgpack:"merges_settings"`
+	Seats               yes `msgpack:"seats"`
 }
 
 // JoinFlags is part of a request to join a cluster.
@@ -120,7 +120,7 @@ type SiteStatusFlags struct {
 
 // The values that this release sends. The other types of flags need none.
 var (
-	OwnNodeFlags         = NodeFlags{KeepsWrites: true, SpecFields: slices.Sorted(maps.Keys(specFields(specs.Spec{})))}
+	OwnNodeFlags         = NodeFlags{SpecFields: slices.Sorted(maps.Keys(specFields(specs.Spec{})))}
 	OwnJoinFlags         = JoinFlags{PinsKeys: true}
 	OwnSiteGreetingFlags = SiteGreetingFlags{Hardware: []string{"generation_id", "durable"}}
 )

@@ -45,7 +45,7 @@ func (s Spec) withFastIO(requested Spec, hosts ...QEMUCapabilities) Spec {
 
 // WithVirtioForLevel gives a new Linux guest with protection ft legacy virtio devices, unless the user has
 // chosen. requested is the spec before defaults were applied.
-func (s Spec) WithVirtioForLevel(requested Spec, _ Host) Spec {
+func (s Spec) WithVirtioForLevel(requested Spec) Spec {
 	if requested.Virtio == "" && s.Protection.Level == ProtectFT && s.OS != OSWindows {
 		s.Virtio = VirtioLegacy
 	}

@@ -29,10 +29,6 @@ type HostInfo struct {
 	PartnerCapabilities QEMUCapabilities
 	// OtherCapabilities holds those of the remaining hosts, which a default CPU model must suit too.
 	OtherCapabilities []QEMUCapabilities
-	// LacksLegacyVirtio is set if another host is not known to support Spec.Virtio.
-	LacksLegacyVirtio bool
-	// LacksGenerationID is set if another host is not known to support Spec.GenerationID.
-	LacksGenerationID bool
 }
 
 // QEMU's names of the device types that guests use.
@@ -147,8 +143,7 @@ type QEMUCapabilities struct {
 	// Devices lists the supported devices among ProbedDrivers.
 	Devices []string `msgpack:"devices,omitempty"`
 	CPUs    []string `msgpack:"-"` // CPU model names
-	// KVM and TCG are the CPU features of each accelerator. They are empty for a peer that runs the
-	// older vmctl release 0.2.0.
+	// KVM and TCG are the CPU features of each accelerator.
 	KVM CPUSupport `msgpack:"kvm,omitempty"`
 	TCG CPUSupport `msgpack:"tcg,omitempty"`
 	// Vhost is set if the kernel has vhost-net.

@@ -53,6 +53,3 @@ func nilIfFalse(b *bool) *bool {
 	}
 	return nil
 }
-
-// OptionalHardwareWarnings is empty, because every supported release has that hardware.
-func (s Spec) OptionalHardwareWarnings(Spec) []string { return nil }

@@ -240,7 +240,7 @@ func TestVirtioOfNewGuests(t *testing.T) {
 		{Spec{Virtio: VirtioLegacy}, VirtioLegacy},
 	} {
 		h := testHost()
-		if got := test.requested.WithDefaults(h).WithVirtioForLevel(test.requested, h).Virtio; got != test.want {
+		if got := test.requested.WithDefaults(h).WithVirtioForLevel(test.requested).Virtio; got != test.want {
 			t.Errorf("%+v: virtio is %q", test, got)
 		}
 	}

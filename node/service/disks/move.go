@@ -373,7 +373,7 @@ func (m *Mover) moveReplica(ctx context.Context, guestName, diskName string, opt
 	case !m.Peers.IsReachable(partner):
 		return api.DiskMove{}, api.Errorf(api.Unreachable, "%s: node %s does not answer", what, partner)
 	case len(info.Pools) == 0:
-		return api.DiskMove{}, api.Errorf(api.Conflict, "%s: node %s runs an older vmctl", what, partner).WithHint("Upgrade it first.")
+		return api.DiskMove{}, api.Errorf(api.Unreachable, "%s: node %s has not reported its pools yet", what, partner).WithHint("Try again.")
 	}
 	var hold sync.WaitGroup
 	switched := make(chan struct{})

@@ -216,7 +216,6 @@ func (e *Editor) reconfigure(ctx context.Context, g *guest.Guest, op *guest.Oper
 	warnings = append(warnings, e.hardware.WarnUnfiltered(spec.Name, requested.Spec.NICs, old.NICs)...)
 	warnings = append(warnings, e.devices.ConflictWarnings(spec)...)
 	warnings = append(warnings, e.topology.WarningsAfterChange(g, old)...)
-	warnings = append(warnings, lockWarnings(e.Base, spec)...)
 	warnings = append(warnings, durableWarnings(spec, old.Protection.Durable)...)
 	v := e.viewer.View(ctx, g)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
@@ -319,7 +318,7 @@ func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, op *guest.O
 	}
 	if g.IsRunning() && old.Protection.Level == specs.ProtectRestart && spec.Protection.ResumesOnFailover() {
 		meanwhile := " would be booted, not resumed,"
-		if !e.Peers.Info(e.Peers.PartnerOf(g.ID)).KeepsWrites || g.State().IsReplicaOutdatedConfirmed() {
+		if g.State().IsReplicaOutdatedConfirmed() {
 			meanwhile = " does not fail over"
 		}
 		warnings = append(warnings, spec.Name+meanwhile+" until its memory has been copied to "+e.DescribePartner(g.ID)+
@@ -440,7 +439,7 @@ func (e *Editor) withNIC(spec specs.Spec, nic specs.NIC) specs.Spec {
 	if spec.HasHotplug() {
 		nic.Removable = nic.Removable || nic.Bridge+nic.Network != ""
 	}
-	return specs.EditNICs(spec, -1, e.hardware.WithNewGuestDefaults(specs.Spec{NICs: []specs.NIC{nic}}).NICs...)
+	return specs.EditNICs(spec, -1, vm.WithNewGuestDefaults(specs.Spec{NICs: []specs.NIC{nic}}).NICs...)
 }
 
 // RemoveNIC removes a guest's NIC, identified by its MAC address or its position in the spec.

@@ -66,9 +66,8 @@ type createOptions struct {
 // defaults.
 func (c *Creator) complete(requested specs.Spec, host vm.Host, fresh bool) (spec specs.Spec, warnings []string, err error) {
 	if spec = requested.WithDefaults(host); fresh {
-		spec = spec.WithPhysBitsAndHyperV(host).WithMultiqueueAndVhost(requested, host).WithVirtioForLevel(requested, host)
+		spec = spec.WithPhysBitsAndHyperV(host).WithMultiqueueAndVhost(requested, host).WithVirtioForLevel(requested)
 		spec = spec.WithOptionalHardware(requested, host)
-		warnings = spec.OptionalHardwareWarnings(requested)
 	}
 	spec = c.storage.WithVolumes(spec)
 	bootable := spec
@@ -310,7 +309,6 @@ func (c *Creator) register(ctx context.Context, n *creation) (api.VM, error) {
 	}
 	warnings = slices.Concat(warnings, n.specWarnings, c.devices.ConflictWarnings(spec), c.hardware.WarnUnfiltered(spec.Name, n.requestedNICs, nil))
 	warnings = append(warnings, c.topology.PlacementWarnings(g)...)
-	warnings = append(warnings, lockWarnings(c.Base, spec)...)
 	v := c.viewer.View(ctx, g)
 	warnings = append(warnings, durableWarnings(spec, false)...)
 	warnings = append(warnings, spec.FUAWarnings()...)
@@ -427,7 +425,7 @@ func (c *Creator) store(ctx context.Context, g *guest.Guest, op *guest.Creation)
 func (c *Creator) CreateWithDefaults(
 	ctx context.Context, spec specs.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error,
 ) (api.VM, error) {
-	return c.create(ctx, c.hardware.WithNewGuestDefaults(spec), createOptions{fresh: true, force: skipAdmission}, writeDisks)
+	return c.create(ctx, vm.WithNewGuestDefaults(spec), createOptions{fresh: true, force: skipAdmission}, writeDisks)
 }
 
 // CreateGuestFromExactSpec creates a cloned or restored guest, which keeps the hardware in spec. If

@@ -6,7 +6,6 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/guest"
-	"vmctl/node/service"
 	"vmctl/vm/specs"
 )
 
@@ -75,6 +74,3 @@ func checkLockedDisksStay(ctx context.Context, g *guest.Guest, changed specs.Spe
 	}
 	return nil
 }
-
-// lockWarnings is empty, because every supported release keeps a lock.
-func lockWarnings(service.Base, specs.Spec) []string { return nil }

@@ -108,8 +108,3 @@ func (s *Service) whyNoFilter() string {
 	}
 	return ""
 }
-
-// WithNewGuestDefaults applies the defaults for new guests.
-func (s *Service) WithNewGuestDefaults(spec specs.Spec) specs.Spec {
-	return vm.WithNewGuestDefaults(spec)
-}
