@@ -44,7 +44,9 @@ func (r *Registrar) reclaimToUnlock(ctx context.Context, guestName string, patch
 	if err != nil {
 		return err
 	}
-	if !g.Spec().Locked || !r.HasRemovedOwner(g) || r.nodeWithReplica(g) != "" {
+	isOrphan := r.HasRemovedOwner(g) && r.nodeWithReplica(g) == ""
+	isDisowned := g.State().Owner() == "" && r.HasNoReplica(g) // a new host has taken its owner's name
+	if !g.Spec().Locked || (!isOrphan && !isDisowned) {
 		return nil
 	}
 
@@ -57,8 +59,7 @@ func (r *Registrar) reclaimToUnlock(ctx context.Context, guestName string, patch
 
 // nodeWithReplica returns the member that might promote a guest whose owner was removed, or "". Only that node knows for sure.
 func (r *Registrar) nodeWithReplica(g *guest.Guest) string {
-	now := g.State()
-	if now.HasCopy() && r.topology.Current().CheckPromotable(g) == nil {
+	if r.Guests.CheckPromotable(g) == nil {
 		return r.Node
 	}
 	return r.OtherNodeWithReplica(g)

@@ -137,3 +137,21 @@ func TestAdviceOutlastsTheReuseOfTheHostsName(t *testing.T) {
 		})
 	}
 }
+
+func TestLockedGuestOfAReplacedHostCanBeRestored(t *testing.T) {
+	for _, l := range []layout{layouts[0], layouts[2]} {
+		t.Run(l.name, func(t *testing.T) {
+			withScene(t, l, func(s *scene) {
+				clitest.MustRun(s.B, "vmctl vm set print --locked")
+				time.Sleep(5 * time.Second)
+				s.Inject(agenttest.PowerCut, "b")
+				time.Sleep(timeToNotice)
+				s.replace()
+				time.Sleep(5 * time.Second)
+
+				s.Must(clitest.FollowAll(s.A, reasonOf(s.A, "print")))
+				clitest.MustRun(s.A, "vmctl vm start print")
+			})
+		})
+	}
+}

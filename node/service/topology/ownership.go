@@ -75,8 +75,6 @@ func (t *grown) reservedSeat(ctx context.Context, g *guest.Guest) (_ *uint64, ha
 	return &entry.Seat, true
 }
 
-func (t *grown) CheckPromotable(g *guest.Guest) error { return t.Guests.CheckPromotable(g) }
-
 func (t *grown) LastEpochOf(ctx context.Context, o Orphan) (uint64, error) {
 	if owner := o.Guest.State().Owner(); !t.Peers.IsExpelled(string(owner)) && !t.hasNoOwner(ctx, o) {
 		return 0, api.Errorf(api.Conflict, "register %s: the cluster knows the guest, and node %s may run it", o.Name, o.Guest.OwnerName())

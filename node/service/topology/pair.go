@@ -77,8 +77,6 @@ func (p *pair) CheckDrainable(ctx context.Context) error {
 
 func (*pair) NeedsPartnerForRemoval(*guest.Guest) bool { return true }
 
-func (*pair) CheckPromotable(*guest.Guest) error { return nil }
-
 func (p *pair) Promote(ctx context.Context, g *guest.Guest, request ha.Promote, _ []string) error {
 	if request.ConfirmPeerOff && !g.IsOwner() && !p.Peers.IsReachable(g.OwnerName()) {
 		err := p.Peers.Members.SetOverridden(g.OwnerName(), true)

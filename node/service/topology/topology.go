@@ -60,8 +60,6 @@ type Topology interface {
 	// NeedsPartnerForRemoval reports whether a guest's removal must reach its partner.
 	NeedsPartnerForRemoval(g *guest.Guest) bool
 
-	// CheckPromotable fails if a forced failover to this node would destroy a better replica.
-	CheckPromotable(g *guest.Guest) error
 	// Promote makes this node a guest's owner. off names the nodes that the operator has confirmed to be powered off.
 	Promote(ctx context.Context, g *guest.Guest, request ha.Promote, off []string) error
 	// PlanPromotion returns what Promote would need now, if every host that does not answer is off. record is the guest's lease record.
