@@ -33,7 +33,7 @@ func growthCommands() []*cli.Command {
 			Name: "remove", Usage: "remove another node from the cluster", ArgsUsage: "NODE",
 			Description: "A node that answers must be in maintenance and own no guest. Guests whose replica is there get\n" +
 				"a new one. A pair can remove only a host that is off. A new host can then join under the same name.\n\n" +
-				"vmctl cannot verify --confirm-off. A removed host that is on runs its guests until it learns of its\n" +
+				"Nothing verifies --confirm-off. A removed host that is on runs its guests until it learns of its\n" +
 				"removal, so they may run twice. Removed hosts that reach only each other never learn of it.",
 			Flags: []cli.Flag{&cli.BoolFlag{
 				Name: "confirm-off", Usage: "confirm that the unreachable host is powered off, and stays off", DisableDefaultText: true,
