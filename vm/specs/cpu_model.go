@@ -225,18 +225,12 @@ const (
 	hyperVTimers = ",hv-vpindex,hv-runtime,hv-synic,hv-stimer,hv-ipi"
 )
 
-// AddHyperVFlags adds the Hyper-V enlightenments to a model, unless the user has set any. It adds
-// the synthetic timers only if all hosts have reported their CPU features. A host that has not may
-// run an older vmctl, which cannot restore the pages of the synthetic interrupt controller (SynIC)
-// that those timers need.
+// AddHyperVFlags adds the Hyper-V enlightenments to a model, unless the user has set any.
 func (t clusterCPUs) AddHyperVFlags(model string) string {
-	switch {
-	case HasHyperVFlags(model):
+	if HasHyperVFlags(model) {
 		return model
-	case t.AllFeaturesKnown():
-		return model + hyperVClock + hyperVTimers + t.commonEnlightenments()
 	}
-	return model + hyperVClock
+	return model + hyperVClock + hyperVTimers + t.commonEnlightenments()
 }
 
 // HasHyperVFlags reports whether the model sets a Hyper-V enlightenment.

@@ -69,8 +69,8 @@ func TestWithHyperV(t *testing.T) {
 	if got := known.AddHyperVFlags("Haswell"); !strings.Contains(got, ",hv-stimer") || known.AddHyperVFlags(got) != got {
 		t.Errorf("got %q, and then %q", got, known.AddHyperVFlags(got))
 	}
-	if got := unknown.AddHyperVFlags("Haswell"); strings.Contains(got, "hv-synic") || !strings.Contains(got, "hv-time") {
-		t.Errorf("a peer that may not restore SynIC pages gets %q", got)
+	if got := unknown.AddHyperVFlags("Haswell"); got != "Haswell"+hyperVClock+hyperVTimers {
+		t.Errorf("beside a silent host, the guest gets %q", got)
 	}
 	if got := known.AddHyperVFlags("Haswell,hv_relaxed=off"); got != "Haswell,hv_relaxed=off" {
 		t.Errorf("the user's explicit flags were changed to %q", got)
