@@ -33,6 +33,7 @@ func TestWordsOfTheAPI(t *testing.T) {
 		// The fake agent does not upgrade the connection, so this fails after the request.
 		{"vm console web --vnc", struct{}{}, 1, "/v1/vms/web/screen"},
 		{"events --nodes local", api.Event{Kind: "x"}, 0, "GET /v1/events"},
+		{"events --nodes both", api.Event{Kind: "x"}, 0, "GET /v1/events"},
 		{"console token a --role viewer", api.Account{}, 0, `"role":"look"`},
 		{"console token a --role look", api.Account{}, 0, `"role":"look"`},
 		{"console token a --role operator", api.Account{}, 0, `"role":"operate"`},

@@ -242,7 +242,7 @@ func selectsAllNodes(c *cli.Context, byDefault bool) (bool, error) {
 	switch nodes := c.String("nodes"); nodes {
 	case "":
 		return byDefault, nil
-	case "all":
+	case "all", "both": // scripts that read events as JSON use the latter
 		return true, nil
 	case "local":
 		return false, nil
