@@ -198,13 +198,10 @@ func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 		return
 	}
 	if c.isEarly(g) && !m.Fast {
-		return // a witness of an older release has answered another question
+		return // the witness has answered another question
 	}
 	if !m.Would {
 		c.explainRefusal(g, m)
-		if m.Verdict == Stopped && g.cand.onDemand {
-			m.Reason = "it runs an older release, which gives no vote for a stopped guest"
-		}
 		c.finishPromote(g, c.refusalCode(g, m.Verdict), fmt.Sprintf("the third vote does not agree to a failover: %s", m.Reason))
 		return
 	}

@@ -12,7 +12,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -84,15 +83,7 @@ func LoadCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardw
 	if state.OffersSATATrim && !env.Host.offersSATATrim(hardware) {
 		return fmt.Errorf("%w: this QEMU may hang in a TRIM on a SATA disk; upgrade it, or set --sata-trim=false", ErrQEMUIncompatible)
 	}
-	hasUserNIC := slices.ContainsFunc(hardware.NICs, func(n specs.NIC) bool { return n.Type == specs.NICUser })
-	if !hasUserNIC && bytes.Contains(state.Devices, slirpSectionName) {
-		// The state comes from a peer that runs vmctl 0.1.0, which gives every NIC of its test QEMU
-		// user networking. Use the same NICs here so that the state loads.
-		hardware.NICs = slices.Clone(hardware.NICs)
-		for i := range hardware.NICs {
-			hardware.NICs[i].Type = specs.NICUser
-		}
-	}
+
 	err := withCompatMachine(ctx, env, hardware, StartOptions{Incoming: true, NoHostNetwork: true}, func(ctx context.Context, m *compatMachine) error {
 		localCPU, err := host.QueryCPUID(ctx, m.monitor, hardware.Accel == specs.AccelKVM)
 		if err != nil {
@@ -114,10 +105,6 @@ func LoadCrossHostCompatState(ctx context.Context, env QEMUCompatCheckEnv, hardw
 	}
 	return nil
 }
-
-// slirpSectionName marks the state of a user network in a migration stream: a length byte and the
-// section name.
-var slirpSectionName = []byte("\x05slirp")
 
 // hashQEMUBinary returns a hash of the QEMU executable.
 func hashQEMUBinary(program string) (string, error) {

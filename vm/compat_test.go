@@ -150,34 +150,21 @@ func TestHardwareShape(t *testing.T) {
 	}
 }
 
-// TestCompatCheckWithReleasedPeer runs the compatibility check against a peer with vmctl 0.1.0.
-// That version saves all NICs with user networking. On a newer QEMU it also reports the CPU
-// features that depend on the vCPU count.
-func TestCompatCheckWithReleasedPeer(t *testing.T) {
+// QEMU derives some CPU features from the number of vCPUs, and only its newer versions report them.
+func TestCompatCheckIgnoresTopologyBits(t *testing.T) {
 	p := newCompatEnv(t)
-	s := compatTestSpec(p)
-	released := specs.HardwareOnlySpec(s)
-	for i := range released.NICs {
-		released.NICs[i].Type = specs.NICUser
-	}
-	state, err := SaveCrossHostCompatState(t.Context(), p, released)
+	hardware := specs.HardwareOnlySpec(compatTestSpec(p))
+	state, err := SaveCrossHostCompatState(t.Context(), p, hardware)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for i, w := range state.CPU {
 		if w.EAX == 1 && w.Register == "EDX" {
 			state.CPU[i].Features |= 1 << 28 // the CPUID bit for hyper-threading (HTT)
 		}
 	}
-	state.Vendor = ""
-	if err := LoadCrossHostCompatState(t.Context(), p, specs.HardwareOnlySpec(s), state); err != nil {
-		t.Error(err)
-	}
-	// In the other direction, version 0.1.0 loads the state into a machine with user networking.
-	if state, err = SaveCrossHostCompatState(t.Context(), p, specs.HardwareOnlySpec(s)); err == nil {
-		err = LoadCrossHostCompatState(t.Context(), p, released, state)
-	}
-	if err != nil {
+	if err := LoadCrossHostCompatState(t.Context(), p, hardware, state); err != nil {
 		t.Error(err)
 	}
 }

@@ -53,13 +53,6 @@ func TestWebConsoleSSOFlags(t *testing.T) {
 	}
 }
 
-func TestWebConsoleTOTPNeedsAnAgentThatKnowsIt(t *testing.T) {
-	k, run := startConsoleAgent(t)
-	if got := run("user --totp bert", "twelve letters\n123456\n"); got.err == nil || !strings.Contains(got.err.Error(), "second factor") || len(k.accounts) > 0 {
-		t.Errorf("%+v", got)
-	}
-}
-
 func TestWebConsoleSSOWarnsOfAddresses(t *testing.T) {
 	serveAccess(t, fakeSSO{requests: make(chan api.SSO, 9)})
 

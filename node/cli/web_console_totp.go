@@ -23,9 +23,7 @@ func accountSetTOTP(c *cli.Context, gate api.AccessClient, a api.Account) error 
 	if err != nil {
 		return err
 	}
-	if _, err := gate.SSO(c.Context); err != nil { // an agent without this route knows no second factor either
-		return fmt.Errorf("check that the agent supports a second factor: %w", err)
-	}
+
 	input := scanLines(c.App.Reader)
 	isNew := !slices.ContainsFunc(all, func(other api.Account) bool { return other.Name == a.Name })
 	switch terminal := terminalFile(c.App.Reader); {

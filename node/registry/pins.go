@@ -31,9 +31,6 @@ func (r *Registry) writePins(pins keyring.Pins) error {
 
 // CheckPinned returns an error unless a chain begins with the key of a member of the cluster.
 func (c MemberConfig) CheckPinned(chain []*x509.Certificate) error {
-	if c.PinsFile == "" { // an agent of 0.3.0 has started the program that an upgrade has just installed
-		return nil
-	}
 	var pins keyring.Pins
 	data, err := os.ReadFile(c.PinsFile)
 	if err == nil {

@@ -137,7 +137,7 @@ func (l *ImageLibrary) open(ctx context.Context, image api.Image) (io.ReadCloser
 	response, err := transport.RoundTrip(request)
 	if err != nil {
 		return nil, api.Errorf(api.Unreachable, "%v", err).
-			WithHint("An older vmctl cannot send images. Upgrade that node, or use `vmctl --node %s image upload FILE`.", l.Node)
+			WithHint("Try again when that node answers, or use `vmctl --node %s image upload FILE`.", l.Node)
 	}
 	return response.Body, nil
 }
