@@ -148,7 +148,7 @@ quick-idle:
 	@$(IDLE) $(IN_TURN) check
 
 .PHONY: test-full full-start full-idle
-test-full: ## what `make test` leaves: the race detector, packages, earlier releases, the other labs, JavaScript
+test-full: ## what `make test` leaves: the race detector, packages, the latest release, the other labs, JavaScript
 	@$(TALLY) prometheus sshd javascript-tools full-start race
 full-start:
 	@$(MAKE) -j2 --assume-old=sshd e2e-rest full-idle

@@ -167,7 +167,7 @@ type TakeOverStopped struct {
 // state: either a replica that is in sync, or the result of a completed migration (StateFullyMigrated).
 //
 // KeepsCopy says that this node's disks hold the guest's final state. The new epoch then begins with them as a
-// replica that is in sync, unless the peer runs an older release.
+// replica that is in sync, if the peer has acknowledged a heartbeat.
 type Switchover struct {
 	ID                 uint64
 	Guest              GuestID

@@ -123,7 +123,7 @@ func (c *LeaseCore) fastFailoverObstacle(g *guest) string {
 		return "the third vote runs a release without fast failover"
 	case mine && !c.isReachable(r.Standby):
 		return "the standby is unreachable"
-	case mine && !c.contact(r.Standby).fastFailover: // an older release looks the same, but the agent reports that first
+	case mine && !c.contact(r.Standby).fastFailover:
 		return "the standby pauses fast failover for ten minutes after a false alarm"
 	case mine && (g.hold.peerRev != r.Rev || hasWitness && !c.isStoredEverywhere(g)):
 		return "the standby or the third vote has not stored the guest's current record yet"

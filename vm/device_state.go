@@ -138,8 +138,7 @@ func (m *Machine) CloseStaleDeviceStateFDs(ctx context.Context) error {
 // its SynIC pages and the memory of its TPM.
 //
 // The annex is stored as JSON in the first section of the state, after an empty nested migration
-// stream, where QEMU skips it. The older vmctl release 0.2.0 can therefore load a state that has
-// an annex. States saved by that release have none.
+// stream, where QEMU skips it. States that release 0.2.0 has saved have none.
 type annex struct {
 	CPU host.CPUID `json:"cpu"`
 	// SynIC holds the Hyper-V SynIC pages, keyed by RAM block name.

@@ -12,7 +12,7 @@
 //   - A malformed frame ends the connection. It is never skipped, because the position in the
 //     stream is then unknown.
 //   - Both ends use a version that both support, or the connection ends with an error that names
-//     the two version ranges. The previous release's version is always supported.
+//     the two version ranges.
 //
 // # Raw system calls
 //

@@ -9,7 +9,7 @@ import (
 type ClusterKeys struct {
 	CA       string `json:"ca"`       // the SHA-256 fingerprint of its certificate
 	Rotation uint64 `json:"rotation"` // counts the rotations that were asked for
-	// Unpinned lists the nodes and the witness that may accept any certificate of the CA, as vmctl 0.3.0 does.
+	// Unpinned lists the nodes and the witness that may accept any certificate of the CA.
 	Unpinned []string `json:"unpinned,omitempty"`
 	// Pending lists what a revocation or a rotation still waits for. It continues by itself.
 	Pending []KeyHoldup `json:"pending,omitempty"`

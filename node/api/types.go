@@ -283,8 +283,8 @@ type ReplicaFallbackState struct {
 	Time       *Time    `json:"time,omitempty"`        // time of the fallback state
 	AgeSeconds *float64 `json:"age_seconds,omitempty"` // age of the fallback state
 	Bytes      int64    `json:"bytes"`                 // disk space that the fallback state uses on the partner
-	// Unflushed is set if a flush of the replica has failed, or its host lost power while release 0.3.0 or
-	// earlier was writing to the disks. Up to one second of the last writes is then missing.
+	// Unflushed is set if a flush of the replica has failed, or its host lost power while it wrote to the
+	// disks without flushes. Up to one second of the last writes is then missing.
 	Unflushed bool `json:"unflushed,omitempty"`
 }
 
@@ -540,7 +540,7 @@ type Status struct {
 	// Risks holds, for each guest that would not, one failure that loses it. The most urgent comes first.
 	Risks []FailoverPrediction `json:"risks,omitempty"`
 
-	// Health is the most serious condition of the site; see SiteHealthy. Releases up to 0.4.0 send neither it nor what follows.
+	// Health is the most serious condition of the site; see SiteHealthy.
 	Health    string      `json:"health,omitempty"`
 	Incidents []Incident  `json:"incidents,omitempty"`
 	Alarms    []SiteAlarm `json:"alarms,omitempty"` // of all reachable nodes

@@ -248,7 +248,7 @@ func TestSettingsSync(t *testing.T) {
 			message, err := direction[0].messageFor("", false)
 			must(err)
 			must(direction[1].MergeFromPeer("b", message))
-			must(direction[1].MergeFromPeer("b", SyncMessage{})) // the previous release sends no settings
+			must(direction[1].MergeFromPeer("b", SyncMessage{})) // a message without settings removes none
 		}
 		for _, s := range []records.Settings[int]{onA, onB} {
 			if all, err := s.All(); err != nil || fmt.Sprint(all) != want {

@@ -24,7 +24,7 @@ type EventFilter struct {
 	After  uint64 // select only events with a higher sequence number
 	Follow bool
 	Peer   bool // read the event log of the other node of a cluster of two, which must be reachable
-	// Failovers selects the kinds of events that failovers are reconstructed from. Follow and older releases ignore it.
+	// Failovers selects the kinds of events that failovers are reconstructed from. Follow ignores it.
 	Failovers bool
 }
 

@@ -25,7 +25,7 @@ type BackupCatalogEntry struct {
 
 // NewerThan reports whether catalog entry b supersedes other. The later change wins. Of two copies
 // of the same change to a backup target, the one that has SessionToken, CA or OtherKeys wins,
-// because an older agent drops those fields when it stores its copy.
+// because a stored copy may lack those fields.
 func (b BackupCatalogEntry) NewerThan(other BackupCatalogEntry) bool {
 	if b.Changed.Equal(other.Changed) && b.Target != nil && other.Target != nil {
 		return b.Target.SessionToken+b.Target.CA+b.Target.OtherKeys != "" && other.Target.SessionToken+other.Target.CA+other.Target.OtherKeys == ""
@@ -84,8 +84,7 @@ type DamagedBackups struct {
 func DamagedBackupsKey(target string) string { return "damage/" + target }
 
 // BackupFlagKeyPrefix starts the keys of backup catalog entries that serve as flags and have no
-// content. A flag is a key rather than a field because a node on an older release keeps unknown
-// keys but drops unknown fields.
+// content.
 const BackupFlagKeyPrefix = "mark/"
 
 // StandaloneBackupOriginKey returns the key of a flag in the backup catalog. The flag marks backups

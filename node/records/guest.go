@@ -28,7 +28,7 @@ type Guest struct {
 	Created time.Time  `msgpack:"created"`
 	// Paused records whether the user last paused (true) or unpaused (false) the guest. It
 	// overrides the run state in a checkpoint, which may predate that command. It is nil if there
-	// was no such command, or if an older agent wrote the record.
+	// was no such command.
 	Paused *bool `msgpack:"paused,omitempty"`
 	// Migration is the migration that is in progress or not yet finalized, if any.
 	Migration *Migration `msgpack:"move,omitempty"`
@@ -46,9 +46,9 @@ type Guest struct {
 	InstantRestore *InstantRestore `msgpack:"filling,omitempty"`
 	// Placement is nil in a pair.
 	Placement *Placement `msgpack:"placement,omitempty"`
-	// Takeovers are the latest changes of owner, oldest first. An owner with an older release drops them.
+	// Takeovers are the latest changes of owner, oldest first.
 	Takeovers []Takeover `msgpack:"takeovers,omitempty"`
-	// Operations are the commands that have begun and not ended; see StoredOperations. An owner with an older release drops them.
+	// Operations are the commands that have begun and not ended; see StoredOperations.
 	Operations operation.List `msgpack:"operations,omitempty"`
 	// Inherited identifies the record that the present owner found when it took the guest over.
 	Inherited *InheritedRecord `msgpack:"inherited,omitempty"`

@@ -15,8 +15,8 @@ import (
 // History makes a setting a multi-value register with a version vector. It tells a change that has replaced another
 // from one that was made without knowledge of it, whatever the hosts' clocks say.
 type History struct {
-	// Seen holds, by writer, the stamp of its last change that the setting reflects. The empty writer stands for release 0.3.0,
-	// whose changes replace all that have a lower stamp.
+	// Seen holds, by writer, the stamp of its last change that the setting reflects. The empty writer stands for the changes
+	// that were stored without a history, which replace all that have a lower stamp.
 	Seen map[string]int64 `msgpack:"seen"`
 	// Heads are the changes that no other has replaced. The first is in force.
 	Heads []Change `msgpack:"heads"`
@@ -42,8 +42,8 @@ func (c Change) is(other Change) bool {
 
 func (h *History) hasSeen(c Change) bool { return max(h.Seen[c.Author.Writer], h.Seen[""]) >= c.Stamp }
 
-// stampAfter returns now, unless a clock is or was wrong. Release 0.3.0 tells changes apart by their stamps alone, so the
-// step is random.
+// stampAfter returns now, unless a clock is or was wrong. The digest of a sync tells changes apart by their stamps, so
+// the step is random.
 func stampAfter(last, now time.Time) time.Time {
 	if now.After(last) {
 		return now.Round(0)
@@ -103,7 +103,7 @@ func (s Setting) Merge(key string, other Setting) (_ Setting, isChanged bool) {
 		heads = slices.DeleteFunc(slices.Clone(ours.Heads), func(c Change) bool { return theirs.hasSeen(c) && !slices.ContainsFunc(theirs.Heads, c.is) })
 		heads = append(heads, slices.DeleteFunc(slices.Clone(theirs.Heads), ours.hasSeen)...)
 	}
-	if len(heads) == 0 { // a copy has passed through release 0.3.0
+	if len(heads) == 0 { // a copy was stored without a history
 		if other.NewerThan(s) {
 			return other, true
 		}
@@ -121,7 +121,7 @@ func (s Setting) Merge(key string, other Setting) (_ Setting, isChanged bool) {
 	return merged.setting(time.Unix(0, changed)), true
 }
 
-// stampFor returns the lowest stamp at which release 0.3.0 would prefer heads to a copy that has other heads.
+// stampFor returns the lowest stamp at which heads are newer than a copy that has other heads.
 func stampFor(heads, copyHeads []Change, copyChanged time.Time) int64 {
 	if slices.EqualFunc(heads, copyHeads, Change.is) {
 		return copyChanged.UnixNano()

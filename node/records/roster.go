@@ -111,7 +111,7 @@ func (r *Roster) Readmit(member RosterMember, installation uint64) {
 	installations[member.Name], r.Installations = installation, installations
 }
 
-// HasReusedNames reports whether the cluster needs a later release than 0.3.0 on every node; see FeatureReusedNames.
+// HasReusedNames reports whether a host has taken the name of a removed one; see FeatureReusedNames.
 func (r *Roster) HasReusedNames() bool { return r != nil && len(r.Installations) > 0 }
 
 // IsOfFormerHost reports whether an etcd member belongs to a host whose name another one has taken.

@@ -16,7 +16,7 @@ type Setting struct {
 	// Changed rises with every change, even if the clock does not. It orders the copies that have no History.
 	Changed time.Time `msgpack:"changed"`
 	Value   []byte    `msgpack:"value"` // empty is a tombstone, kept for the other nodes
-	// History is set in the settings that users change. Release 0.3.0 drops it.
+	// History is set in the settings that users change. One that was stored without it gets it with its next change.
 	History *History `msgpack:"history,omitempty"`
 }
 

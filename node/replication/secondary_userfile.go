@@ -32,7 +32,7 @@ func (s *Secondary) awaitSpec(ctx context.Context, request records.OpenReplicaRe
 	case len(local.UserFiles) == 0:
 	case request.Spec != nil:
 		return s.awaitRevision(ctx, *request.Spec)
-	case local.Prepared != request.Epoch: // ignore a timeout: an owner on an older release may not write a record in each epoch
+	case local.Prepared != request.Epoch: // a request to grow names no record, so a timeout is no error
 		_ = s.guest.Await(ctx, func(now *state.State) bool { return now.Record().Epoch >= request.Epoch })
 	}
 	return nil

@@ -153,7 +153,7 @@ func (g *Guest) FailoverKeptAllWrites(epoch uint64) bool {
 	switch record := g.State().record; record.KeptOf(epoch) {
 	case records.KeptAll, records.KeptToCheckpoint:
 		return g.wasReplicaInSyncAtEndOf(epoch)
-	case "": // an owner with an older release, which may have rolled back the migration of an unprotected guest
+	case "": // no takeover is on record, and it may have rolled back the migration of an unprotected guest
 		return record.OwnProtection().Level != specs.ProtectNone && g.wasReplicaInSyncAtEndOf(epoch)
 	}
 	return false

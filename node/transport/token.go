@@ -104,7 +104,7 @@ func AddrOrFromToken(addr, tokenText string, kind OneTimeTokenKind) (string, err
 }
 
 // CommandForToken returns the command line that uses a token. It spells the address out, so that a user can see
-// and correct it, and an older release accepts the command.
+// and correct it.
 func CommandForToken(tokenText string, kind OneTimeTokenKind) string {
 	addr, err := AddrOrFromToken("", tokenText, kind)
 	if err != nil {

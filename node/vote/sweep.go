@@ -27,7 +27,7 @@ type sweepRequest struct {
 	Retired  []Seat   `msgpack:"retired,omitempty"`
 	// Installations says which host of each name the sender knows; see records.Roster.
 	Installations map[string]uint64 `msgpack:"installations,omitempty"`
-	// Relied lists all records of a single pair that the sender still needs. It is nil in the first request, and from release 0.3.0.
+	// Relied lists all records of a single pair that the sender still needs. It is nil in the first request.
 	Relied *reliedRecords `msgpack:"relied,omitempty"`
 }
 

@@ -17,7 +17,6 @@ import (
 )
 
 // The purposes of the connections to a voter. On PurposeVote, Hello.Guest names the caller's partner.
-// A witness of an older release refuses both, so it never mistakes two pairs for one.
 const (
 	PurposeVote  = "vote"
 	PurposeSweep = "vote-sweep"

@@ -19,11 +19,10 @@ var ErrIncompatibleCPU = errors.New("the CPU is incompatible")
 
 // CPUID describes the CPU as a guest sees it.
 type CPUID struct {
-	// Vendor is empty if it comes from a peer that runs the older vmctl release 0.2.0.
+	// Vendor is empty if it is unknown.
 	Vendor string             `json:"vendor,omitempty"`
 	Words  []CPUIDFeatureWord `json:"words"`
-	// PhysBits is the physical address width that the guest can use. It is 0 if it comes from a
-	// peer that runs the older vmctl release 0.2.0.
+	// PhysBits is the physical address width that the guest can use. It is 0 if it is unknown.
 	PhysBits int `json:"phys_bits,omitempty"`
 	// ArchCapabilities names the bits of IA32_ARCH_CAPABILITIES, which QEMU leaves out of Words. A guest that has seen one has
 	// turned a mitigation off.
@@ -100,7 +99,7 @@ func QueryCPUID(ctx context.Context, monitor qmp.Executor, usesKVM bool) (id CPU
 	if usesKVM && PhysBits() != 0 {
 		id.PhysBits = min(id.PhysBits, PhysBits())
 	}
-	for i, w := range id.Words { // clear the topology bits, because a peer that runs vmctl 0.1.0 compares every bit
+	for i, w := range id.Words { // the topology bits depend on the number of vCPUs, not on the host
 		id.Words[i].Features &^= topologyBits[w.register()]
 	}
 	return id, nil

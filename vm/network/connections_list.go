@@ -98,8 +98,7 @@ func (t *connTable) list() []connInfo {
 // order: its kind; one byte with the flag encodedIPv6 and the number of VLAN tags; the tags; both MAC
 // addresses; and the IP address and port of each end.
 //
-// The kind of an open connection is the index of its NIC. Release 0.3.0 takes the other kinds for
-// NICs that do not exist, and ignores them.
+// The kind of an open connection is the index of its NIC.
 const (
 	entryClosed         = 0x80 // added to the index of the NIC
 	entryOpenedByClient = 0xfd // applies to the connections that follow; a list begins in this state

@@ -63,7 +63,7 @@ func withoutUnaskedFlags(chosen, stored, requested string) string {
 }
 
 // shortenModel drops speed flags that the user has not named, the least useful first, until a model fits maxCPUModelLength.
-// That limit cannot grow, because release 0.4.0 must be able to restore the guest.
+// That limit cannot grow without a new protocol, because a peer rejects a longer model.
 func shortenModel(model, requested string) string {
 	leastUseful := []string{"pschange-mc-no", "hv-stimer-direct", "ssb-no", "adx", "rdrand", "arat"}
 	lastFirst := allSpeedFlags() // the bits go before their register

@@ -96,8 +96,8 @@ func (s Spec) WithDefaults(host Host) Spec {
 }
 
 // boardDefaults adds the firmware and TPM disks, and gives a Windows guest the hardware that its
-// installer needs. For other guests it clears the fields that have their default value, so that a
-// peer running vmctl 0.1.0 understands the spec.
+// installer needs. For other guests it clears the fields that have their default value. The hashes of
+// stored checkpoints depend on that.
 func (s Spec) boardDefaults(h HostInfo) Spec {
 	windows := s.OS == OSWindows
 	normalize := func(value *string, usual, forWindows string) {

@@ -165,7 +165,7 @@ func (s Spec) WhyNoFastFailover() string {
 		return "it is turned off"
 	case p.Level != ProtectFT:
 		return "it needs protection ft"
-	case output != "": // an owner with an older release has added the device
+	case output != "": // a stored spec may have such a device
 		return "output to " + output + " is not buffered"
 	case p.Degraded == DegradedBlockOutput:
 		return "with --degraded hold the guest is silent after a failover anyway"

@@ -70,7 +70,7 @@ type Spec struct {
 	// on the guest.
 	Isolation string `yaml:"isolation,omitempty" json:"isolation,omitempty" msgpack:"isolation,omitempty"`
 	// Recovery is the start, failover and failback policy. msgpack omits it while it is empty, so
-	// that such a spec is encoded exactly as by older agents.
+	// that the encoding of a stored spec does not change.
 	Recovery  Recovery `yaml:"recovery,omitempty" json:"recovery" msgpack:"recovery,omitempty"`
 	Autostart bool     `yaml:"autostart,omitempty" json:"autostart" msgpack:"autostart"`
 	// Standby selects whether a QEMU is started in advance on the peer for a fast failover. nil

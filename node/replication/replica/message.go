@@ -68,8 +68,7 @@ type beginMessage struct {
 	// Outdated means that the replica is outdated, so its current image may be discarded to make
 	// space for this checkpoint.
 	Outdated bool `msgpack:"outdated,omitempty"`
-	// Connections lists the guest's open network connections; see package vm/network. Older
-	// releases do not send it.
+	// Connections lists the guest's open network connections; see package vm/network.
 	Connections []byte `msgpack:"connections,omitempty"`
 	// ConnectionsPrefix is the length of the stream's previous list if Connections continues that list, or else 0.
 	ConnectionsPrefix int `msgpack:"kept_connections,omitempty"`

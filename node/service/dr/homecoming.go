@@ -56,7 +56,7 @@ func withoutRemapped(former *specs.Spec, theirs specs.Spec, chosen offsite.Mappi
 // withFormerSettings gives a guest that returns its settings, and the size that it gave up to fit the other site.
 func (st standing) withFormerSettings(theirs, former specs.Spec) specs.Spec {
 	spec := records.WithSettingsOf(theirs, former)
-	spec.Template = theirs.Template || former.Template // a site of release 0.4.0 drops the mark
+	spec.Template = theirs.Template || former.Template // a guest that release 0.4.0 has promoted lacks the mark
 	spec.Locked = theirs.Locked || former.Locked
 	spec.Autostart = spec.Autostart && !spec.Template
 	if st.progress == nil {

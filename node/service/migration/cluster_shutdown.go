@@ -78,7 +78,7 @@ func (d *Drainer) requestStep(ctx context.Context, node string, request api.Shut
 	return result
 }
 
-// shutDownAlone shuts down a node that has not taken part, such as one with an older release. No node accepts its guests
+// shutDownAlone shuts down a node that has not taken part. No node accepts its guests
 // any more, so it stops them.
 func (d *Drainer) shutDownAlone(ctx context.Context, node string) api.ShutDownNode {
 	shutDown := d.Shutdown

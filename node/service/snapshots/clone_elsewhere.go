@@ -59,7 +59,7 @@ func (c *Cloner) deliver(ctx context.Context, uuid string, op storedCreation, wo
 	owner := peerapi.Client(c.Peers, op.Params.Destination)
 	defer owner.Close()
 	v, err := owner.VM(ctx, uuid)
-	if owner.Force = op.Params.Force; err == nil && !v.Run { // release 0.3.0 does not start it; otherwise this tells why the start has failed
+	if owner.Force = op.Params.Force; err == nil && !v.Run { // this tells why the start has failed
 		_, err = owner.Act(ctx, uuid, api.Start, 0)
 	}
 	if err != nil {
