@@ -3,7 +3,6 @@
 package vm
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -12,22 +11,6 @@ import (
 
 	"vmctl/vm/qmp"
 )
-
-// dyingMonitor simulates an agent that dies after a number of QMP commands.
-type dyingMonitor struct {
-	qmp.Executor
-	remaining int
-}
-
-var errDead = errors.New("the agent has ended")
-
-func (d *dyingMonitor) Execute(ctx context.Context, command string, args, reply any) error {
-	if d.remaining == 0 {
-		return errDead
-	}
-	d.remaining--
-	return d.Executor.Execute(ctx, command, args, reply)
-}
 
 // TestRelocationInterruptedAnywhere kills the agent after each command of a relocation in turn. The
 // next agent must end up with the disk in the recorded file and no other file open.
@@ -39,7 +22,7 @@ func TestRelocationInterruptedAnywhere(t *testing.T) {
 		from, to := b.record, filepath.Join(b.dir, fmt.Sprintf("%d.raw", commands))
 		b.createImage(to, "raw")
 		_, err := b.relocate(BlockDevice{Monitor: &dyingMonitor{b.qemu, commands}, ThrottleID: testThrottleID}, to, "raw")
-		if err != nil && !errors.Is(err, errDead) {
+		if err != nil && !errors.Is(err, qmp.ErrClosed) {
 			t.Fatalf("after %d commands: %v", commands, err)
 		}
 		successor := BlockDevice{Monitor: b.qemu, ThrottleID: testThrottleID}
@@ -81,7 +64,7 @@ func TestViewInterruptedAnywhere(t *testing.T) {
 		if err == nil {
 			err = views.RemoveAll(t.Context())
 		}
-		if err != nil && !errors.Is(err, errDead) {
+		if err != nil && !errors.Is(err, qmp.ErrClosed) {
 			t.Fatalf("after %d commands: %v", commands, err)
 		}
 		leftover := PointInTimeViews{{Monitor: b.qemu}}
