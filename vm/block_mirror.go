@@ -179,7 +179,7 @@ func (m *DiskMirror) waitForJobsToEnd(ctx context.Context, force bool) error {
 				_ = m.execute(ctx, "yank", qmpObject{"instances": []qmpObject{{"type": "block-node", "node-name": targetNode(i)}}})
 			}
 		}
-		if !force && slices.ContainsFunc(remaining, func(j blockJob) bool { return j.Paused }) {
+		if !force && slices.ContainsFunc(remaining, blockJob.isStoppedByError) {
 			return fmt.Errorf("cancel mirror job %s: its target does not answer: %w", remaining[0].Device, ErrMirrorJobFailed)
 		}
 		if !wait.Sleep(ctx, 10*time.Millisecond) {
@@ -206,6 +206,11 @@ type blockJob struct {
 	Len      int64  `json:"len"`    // bytes written or in flight to the target
 	Offset   int64  `json:"offset"` // bytes that have reached the target
 	Error    string `json:"error"`
+}
+
+// isStoppedByError tells such a job from one that drains the disk before it ends, which QEMU also reports as paused.
+func (j blockJob) isStoppedByError() bool {
+	return j.Paused && (j.IOStatus != "ok" || j.Status == "standby" || j.Status == "paused")
 }
 
 func (m *DiskMirror) jobs(ctx context.Context) (jobs []blockJob, err error) {
