@@ -63,8 +63,29 @@ func (m *Machine) ensureWriteThrough(ctx context.Context) {
 	}
 }
 
+// ReopenSATAImages is the part of RetryWriteThrough that drains no disk, and so does not wait for the guest's writes.
+// It gives the raw images O_DSYNC. RetryWriteThrough must follow, and deals with any failure.
+func (m *Machine) ReopenSATAImages(ctx context.Context) {
+	if m.writeThrough.isPending.Load() {
+		_ = m.withSATAImages(ctx, m.reopenRawImages)
+	}
+}
+
 // makeWriteThrough makes the images of the disks that drop FUA write-through. It drains a disk only to change its nodes.
 func (m *Machine) makeWriteThrough(ctx context.Context) error {
+	err := m.withSATAImages(ctx, func(ctx context.Context) error {
+		err := m.makeDisksWriteThrough(ctx)
+		m.writeThrough.isPending.Store(err != nil)
+		return err
+	})
+	if err != nil {
+		m.writeThrough.isPending.Store(true)
+	}
+	return err
+}
+
+// withSATAImages runs change under the lock, if the guest has such images.
+func (m *Machine) withSATAImages(ctx context.Context, change func(context.Context) error) error {
 	if m.platform.ReplaceFD == nil || !m.Spec().DropsFUA() {
 		return nil
 	}
@@ -73,22 +94,23 @@ func (m *Machine) makeWriteThrough(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	result := make(chan error, 1)
-	go func() {
-		result <- m.writeThrough.withLock(ctx, func() error {
-			err := m.makeDisksWriteThrough(ctx)
-			m.writeThrough.isPending.Store(err != nil)
-			return err
-		})
-	}()
+	go func() { result <- m.writeThrough.withLock(ctx, func() error { return change(ctx) }) }()
 
-	var err error
 	select {
-	case err = <-result:
+	case err := <-result:
+		return err
 	case <-ctx.Done():
-		err = fmt.Errorf("make the images write-through: %w", ctx.Err())
+		return fmt.Errorf("make the images write-through: %w", ctx.Err())
 	}
-	if err != nil {
-		m.writeThrough.isPending.Store(true)
+}
+
+func (m *Machine) reopenRawImages(ctx context.Context) error {
+	graph, err := queryBlockNodes(ctx, m.monitor)
+	for i, d := range m.Spec().Disks {
+		used, _ := activeNodes(graph, m.Spec().DiskSlotNumber(i))
+		if d.DropsFUA() && graph[used.Format].Driver == specs.FormatRaw {
+			err = errors.Join(err, m.reopenWriteThrough(ctx, graph[used.File]))
+		}
 	}
 	return err
 }

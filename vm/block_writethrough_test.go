@@ -74,6 +74,10 @@ func TestAdoptedSATADiskBecomesWriteThrough(t *testing.T) {
 	m := NewMachine(p, r.Spec, r.Layout, first.guard)
 	must(t, m.ReconnectToRunningQEMU(t.Context()))
 	defer m.Close()
+	m.ReopenSATAImages(t.Context())
+	if !imageDescriptor(t, m, path).IsWriteThrough() || !turnsZerosIntoHoles(t, m, nodes) {
+		t.Error("the first step must replace the descriptor, and reopen no node")
+	}
 	must(t, m.RetryWriteThrough(t.Context()))
 	awaitCount(t, r.Layout, lastCount(t, r.Layout)+2)
 

@@ -16,6 +16,7 @@ const writeThroughRetryInterval = 5 * time.Second
 
 // writeThroughMachine is what keepWriteThrough needs of *state.Machine.
 type writeThroughMachine interface {
+	ReopenSATAImages(ctx context.Context)
 	RetryWriteThrough(ctx context.Context) error
 	IsCausedByQEMUExit(ctx context.Context, err error) bool
 }
@@ -26,6 +27,9 @@ func (hw *Hardware) keepWriteThrough(ctx context.Context, m writeThroughMachine)
 	if !g.Spec().DropsFUA() { // SATA has no hotplug
 		return
 	}
+
+	m.ReopenSATAImages(ctx)
+	awaitAdoptedMirrors(ctx, g) // the rest may drain the disks
 
 	for ctx.Err() == nil {
 		err := m.RetryWriteThrough(ctx)

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/node/task"
 	"vmctl/store/bubbletest"
@@ -16,9 +17,12 @@ import (
 )
 
 // tracedMachine is a QEMU whose descriptors can be replaced only while ptrace is allowed.
-type tracedMachine struct{ allowsPtrace atomic.Bool }
+type tracedMachine struct{ allowsPtrace, isReopened, isDrained atomic.Bool }
+
+func (m *tracedMachine) ReopenSATAImages(context.Context) { m.isReopened.Store(true) }
 
 func (m *tracedMachine) RetryWriteThrough(context.Context) error {
+	m.isDrained.Store(true)
 	if m.allowsPtrace.Load() {
 		return nil
 	}
@@ -56,5 +60,29 @@ func TestAlarmLastsWhileASATADiskIsNotWriteThrough(t *testing.T) {
 
 		stop() // QEMU has exited
 		wantAlarms()
+	})
+}
+
+// The writes of an adopted guest wait for its link, which needs QEMU's monitor. A drain would block that monitor.
+func TestAdoptedSATADiskIsDrainedOnlyAfterItsLink(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
+		g, m := newTestGuest(t, "a"), &tracedMachine{}
+		statetest.SetState(g, func(s *statetest.StateFields) {
+			s.Record.Spec.Disks = []specs.Disk{{Name: "d", Bus: specs.BusSATA}}
+			s.Record.Spec.Protection.Level = specs.ProtectRestart
+			s.Machine = &state.Machine{StartedByPreviousAgent: true, AdoptedAt: time.Now()}
+		})
+
+		defer task.Start(t.Context(), func(ctx context.Context) { g.Hardware.keepWriteThrough(ctx, m) })()
+		synctest.Wait()
+		if !m.isReopened.Load() || m.isDrained.Load() {
+			t.Errorf("before the link, the image is reopened: %t, and the disk is drained: %t", m.isReopened.Load(), m.isDrained.Load())
+		}
+
+		g.MarkReplicaSynced()
+		synctest.Wait()
+		if !m.isDrained.Load() {
+			t.Error("the disk's nodes are never changed")
+		}
 	})
 }
