@@ -186,22 +186,21 @@ func TestVersions(t *testing.T) {
 	}
 }
 
-// The handshake frames that the first release sends and expects. That release supports versions 1
-// and 2.
+// The handshake of 0.5.0, without a lineage.
 const (
-	releasedHello   = "\x00\x00\x00F\x01\x86\xa5magic\xa5vmctl\xa7version\x02\xabmin_version\x01\xa7cluster\xa4shop\xa4node\xa1a\xa7purpose\xa5lease"
+	releasedHello   = "\x00\x00\x00F\x01\x86\xa5magic\xa5vmctl\xa7version\x02\xabmin_version\x02\xa7cluster\xa4shop\xa4node\xa1a\xa7purpose\xa5lease"
 	releasedWelcome = "\x00\x00\x00\x12\x02\x82\xa7version\x02\xa4node\xa1b"
 )
 
-// TestHandshakeWithFirstRelease replays the first release's handshake byte for byte, as client and
+// TestHandshakeWithTheRelease replays the latest release's handshake byte for byte, as client and
 // as server.
-func TestHandshakeWithFirstRelease(t *testing.T) {
+func TestHandshakeWithTheRelease(t *testing.T) {
 	released, ours := net.Pipe()
 	defer released.Close()
 	greeted := make(chan error, 1)
 	go func() {
 		hello, err := ServerHandshake(NewConn(ours, Options{}), HelloReply{Node: "b"}, func(Hello) error { return nil })
-		if want := (Hello{"vmctl", 2, 1, "shop", "a", "lease", "", nil, 0}); err == nil && hello != want {
+		if want := (Hello{"vmctl", 2, 2, "shop", "a", "lease", "", 0, nil, 0}); err == nil && hello != want {
 			err = fmt.Errorf("heard %+v", hello)
 		}
 		greeted <- err
@@ -211,7 +210,7 @@ func TestHandshakeWithFirstRelease(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := io.ReadFull(released, answer); err != nil || string(answer) != releasedWelcome {
-		t.Errorf("a node of the first release got the reply %q, %v", answer, err)
+		t.Errorf("a node of the release got the reply %q, %v", answer, err)
 	}
 	if err := <-greeted; err != nil {
 		t.Error(err)
@@ -225,11 +224,9 @@ func TestHandshakeWithFirstRelease(t *testing.T) {
 		}
 		greeted <- err
 	}()
-	// The release accepts a Hello whose version range includes 2.
-	want := strings.Replace(releasedHello, "min_version\x01", "min_version\x02", 1)
-	sent := make([]byte, len(want))
-	if _, err := io.ReadFull(released, sent); err != nil || string(sent) != want {
-		t.Errorf("a node of the first release received %q, %v", sent, err)
+	sent := make([]byte, len(releasedHello))
+	if _, err := io.ReadFull(released, sent); err != nil || string(sent) != releasedHello {
+		t.Errorf("a node of the release received %q, %v", sent, err)
 	}
 	if _, err := released.Write([]byte(releasedWelcome)); err != nil {
 		t.Fatal(err)
