@@ -28,6 +28,8 @@ func TestUpgradeOfAPairInstallsEachRelease(t *testing.T) {
 	a.expectRefusal("vmctl cluster rotate-keys", "upgrade has not ended")
 	a.run("vmctl upgrade pause --drop")
 
+	a.expectRefusal(startUpgrade+"--to 0.6.0", "which the hosts would refuse") // the witness would be two releases behind
+	a.run("vmctl witness remove && vmctl ha mode bias --bias b")
 	b.run(startUpgrade + "--to 0.6.0 --window " + time.Now().UTC().Format("'15:04 UTC'"))
 	s.await(b, "a 0.4.0 installing")
 	b.run("vmctl upgrade pause")
