@@ -12,9 +12,8 @@ import (
 // LacksFlushFilter is hardware.Service.LacksFlushFilter.
 func (s *Service) LacksFlushFilter() bool { return s.hardware.LacksFlushFilter() }
 
-// AdmitSATADisks refuses the start of a stopped guest if this host could lose what it commits to a SATA disk.
-func (s *Service) AdmitSATADisks(g *guest.Guest) error {
-	spec := g.Spec()
+// AdmitSATADisks refuses the start of a guest with the given spec if this host could lose what it commits to a SATA disk.
+func (s *Service) AdmitSATADisks(g *guest.Guest, spec specs.Spec) error {
 	if !spec.DropsFUA() || !s.LacksFlushFilter() {
 		return nil
 	}

@@ -186,3 +186,15 @@ func TestFlushedQcow2IsKeptOnlyIfTheUserHasMovedItThere(t *testing.T) {
 	convert(n)
 	wantFormat(n, "web", specs.FormatRaw)
 }
+
+// apply stops a guest for a change only if the preview says that it would start again.
+func TestPreviewForeseesTheRefusalOfASATADisk(t *testing.T) {
+	n := newGuestWithQcow2(t, specs.BusSATA)
+	preview, err := n.Client.Preview(t.Context(), "web", map[string]any{})
+	n.Must(err)
+
+	why := preview.RestartBlocker(true)
+	if !strings.Contains(why, "a qcow2 image on SATA") {
+		t.Errorf("the restart is blocked by %q", why)
+	}
+}

@@ -59,7 +59,7 @@ func (p *Power) StartGuestWithin(ctx context.Context, g *guest.Guest, alreadyMea
 		if alreadyMeantToRun { // it has been admitted before
 			return nil
 		}
-		err = p.capacity.AdmitSATADisks(g)
+		err = p.capacity.AdmitSATADisks(g, g.Spec())
 		if err != nil {
 			return err
 		}
@@ -172,7 +172,7 @@ func (p *Power) start(ctx context.Context, g *guest.Guest, op *guest.Operation, 
 	}
 	wanted := g.ShouldRun()
 	if !wanted && !g.IsRunning() {
-		err = p.capacity.AdmitSATADisks(g)
+		err = p.capacity.AdmitSATADisks(g, g.Spec())
 		if err != nil {
 			return nil, err
 		}

@@ -59,7 +59,8 @@ func (c *Creator) previewChange(ctx context.Context, g *guest.Guest, patch []byt
 	if unchanged, _, _ := completeChange(old, old, c.hardware.WithPartner(host, old.UUID)); err == nil && !reflect.DeepEqual(unchanged, preview.Spec) {
 		err = asMistake(c.hardware.CheckPartnerSupports("change", preview.Spec))
 	}
-	preview.CannotStart, preview.MissingDevices = c.startBlocker(preview.Spec), c.hardware.MissingDevices(preview.Spec)
+	preview.CannotStart = cmp.Or(c.startBlocker(preview.Spec), whyStartIsRefused(old.Name, c.capacity.AdmitSATADisks(g, preview.Spec)))
+	preview.MissingDevices = c.hardware.MissingDevices(preview.Spec)
 	if g.IsRunning() || g.ShouldRun() {
 		if records.HardwareDiffers(old, preview.Spec) {
 			preview.NeedsRestart = whyNeedsRestart(g, old, preview.Spec)
@@ -121,7 +122,11 @@ func asMistake(err error) error {
 
 // whyNodeRefusesGuests returns why this node neither creates nor starts guests now, with the remedy, or "".
 func (c *Creator) whyNodeRefusesGuests(name string) string {
-	err := c.capacity.CheckNodeAcceptsGuests("start", name)
+	return whyStartIsRefused(name, c.capacity.CheckNodeAcceptsGuests("start", name))
+}
+
+// whyStartIsRefused returns the reason and the remedy of a refused start, or "" if err is nil.
+func whyStartIsRefused(name string, err error) string {
 	if err == nil {
 		return ""
 	}
