@@ -16,23 +16,31 @@ type nodeInfos interface {
 	Offer() specs.Offer
 }
 
-// withdrawUDPOffloads sets Spec.NoUDPOffloads before a boot, once every node knows that setting. It cannot be set earlier,
-// because a running or saved guest may use the offloads.
-func (sta *Starter) withdrawUDPOffloads() error {
+// decideUDPOffloads sets Spec.NoUDPOffloads before a boot, once every node knows that setting. It cannot be set earlier,
+// because a running or saved guest may use the offloads. It clears the setting beside a node that does not know it, as after a
+// downgrade, because that node could hold no replica.
+func (sta *Starter) decideUDPOffloads() error {
 	spec := sta.guest.Spec()
-	if spec.NoUDPOffloads || !spec.MachineOffersUSO() {
+	if !spec.MachineOffersUSO() {
 		return nil
 	}
 
+	needed := protocol.NeededBy(specs.Spec{NoUDPOffloads: true})
+	withdraw := true
 	for _, node := range sta.peers.Names() {
-		if sta.peers.Info(node).Protocol < protocol.NeededBy(specs.Spec{NoUDPOffloads: true}) { // for a silent node, a later boot decides
-			return nil
+		speaks := sta.peers.Info(node).Protocol
+		isUndecided := speaks == protocol.Unknown && !spec.NoUDPOffloads // a silent node changes nothing
+		if speaks.IsBefore(needed) || isUndecided {
+			withdraw = false
 		}
 	}
+	if withdraw == spec.NoUDPOffloads {
+		return nil
+	}
 
-	err := sta.guest.UpdateOwnedRecord(func(r *records.Guest) { r.Spec.NoUDPOffloads = true })
+	err := sta.guest.UpdateOwnedRecord(func(r *records.Guest) { r.Spec.NoUDPOffloads = withdraw })
 	if err != nil {
-		return fmt.Errorf("turn off the UDP offloads of %s: %w", spec.Name, err)
+		return fmt.Errorf("change the UDP offloads of %s: %w", spec.Name, err)
 	}
 	return nil
 }
@@ -47,5 +55,5 @@ func (sta *Starter) fitHardwareForBoot() error {
 	if err != nil {
 		return err
 	}
-	return sta.withdrawUDPOffloads()
+	return sta.decideUDPOffloads()
 }
