@@ -50,7 +50,13 @@ func (k *knownProtocols) of(name string) protocol.Number {
 }
 
 // ProtocolOf returns the protocol of another node or, given its ID, of a witness. Unlike Info, it also knows those that are refused.
-func (p *Peers) ProtocolOf(name string) protocol.Number { return p.Members.protocols.of(name) }
+// A revoked host cannot return, so what it has last shown no longer counts.
+func (p *Peers) ProtocolOf(name string) protocol.Number {
+	if p.IsRevoked(name) {
+		return protocol.Unknown
+	}
+	return p.Members.protocols.of(name)
+}
 
 // ProtocolOfWitness is like ProtocolOf for the newest witness of a name.
 func (p *Peers) ProtocolOfWitness(name string) (speaks protocol.Number) {

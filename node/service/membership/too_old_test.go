@@ -71,3 +71,23 @@ func TestHostThatIsTooOldIsRefusedAndLosesNothing(t *testing.T) {
 		})
 	}
 }
+
+func TestRemovedHostNeedsNoUpgrade(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		old := s.A.Peers.Info("b")
+		old.Protocol = protocol.Oldest - 1
+		s.B.PretendInfo(old)
+		time.Sleep(time.Minute)
+		if !slices.Contains(s.A.ActiveAlarmKinds(), "host-refused") {
+			t.Fatalf("the alarms are %q", s.A.ActiveAlarmKinds())
+		}
+
+		s.Inject(agenttest.PowerCut, "b")
+		time.Sleep(time.Minute)
+		s.Must(errorOf(s.A.Client.RemoveNode(t.Context(), "b", true)))
+		time.Sleep(time.Minute)
+		if slices.Contains(s.A.ActiveAlarmKinds(), "host-refused") {
+			t.Errorf("the alarm remains: %q", s.A.Logged("host-refused"))
+		}
+	})
+}
