@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/service/snapshots/snapshotstest"
 	"vmctl/snapshot"
@@ -176,5 +177,16 @@ func TestOwnRemovalsExplainNoLoss(t *testing.T) {
 	found.add(records.WithUnlistedRemoval(api.Event{Kind: "backup-removed", Message: released, Time: api.Time{Time: time.Unix(2000, 0)}}), "nas")
 	if found.contains(missing) {
 		t.Error("a removal from before the last audit explains the loss of another backup of the same second")
+	}
+}
+
+// The migration of the event log runs once, so it misses what 0.5.0 logs after a downgrade. It also waits while the disk is full.
+func TestRemovalThatTheMigrationHasMissedIsKnown(t *testing.T) {
+	b := newFixture(t)
+	b.Targets.Journal.Record(events.Info, "backup-removed", "", "the damaged record snapshots/ID is removed from place nas by its user")
+
+	found := b.unlistedRemovals(t.Context(), "nas", time.Time{})
+	if !found.backups["snapshots/ID"] {
+		t.Errorf("the known removals are %v", found.backups)
 	}
 }

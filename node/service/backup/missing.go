@@ -110,10 +110,8 @@ func (ts *Targets) unlistedRemovals(ctx context.Context, target string, audited 
 				ts.Log.Info("cannot read which backups were removed", "peer", filter.Peer, "error", err)
 				break
 			}
-			if filter.Peer { // a host of 0.5.0 has not migrated its log
-				event = records.WithUnlistedRemoval(event)
-			}
-			found.add(event, target)
+			// A host of 0.5.0 has not migrated its log, and this host may have run 0.5.0 again since its migration.
+			found.add(records.WithUnlistedRemoval(event), target)
 		}
 	}
 	return found
