@@ -97,11 +97,8 @@ func targetAdd(c *cli.Context) error {
 		options.LimitBytes, limitErr = currentLimit(c, options.Name)
 	}
 	target, err := backupClient(c).AddPlace(c.Context, options)
-	if err != nil && file != "" && options.Key == "" && api.AsError(err).Cause == api.CauseWrongKey {
-		return api.AsError(err).WithHint("There is no file %s. Pass the file that holds this target's key with --key-file FILE.", file)
-	}
 	if err != nil {
-		return err
+		return withKeyFileHint(err, file, options.Key)
 	}
 	printWarnings(c, target.Warnings...)
 	if limitErr != nil && !target.New {
@@ -197,4 +194,18 @@ func targetRemove(c *cli.Context) error {
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "backup target %s removed; its backups were not deleted, and its key is needed to use them\n", args[0])
 	})
+}
+
+// withKeyFileHint explains a wrong key by what is amiss with the file that it was read from.
+func withKeyFileHint(err error, file, key string) error {
+	refusal := api.AsError(err)
+	switch {
+	case file == "" || refusal.Cause != api.CauseWrongKey:
+		return err
+	case key == "":
+		return refusal.WithHint("There is no file %s. Pass the file that holds this target's key with --key-file FILE.", file)
+	case strings.Contains(key, "\x00"):
+		return refusal.WithHint("%s has NUL bytes. If it is UTF-16 without a byte order mark, pass a copy in UTF-8.", file)
+	}
+	return err
 }

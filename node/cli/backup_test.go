@@ -73,6 +73,22 @@ func TestMissingKeyFile(t *testing.T) {
 	}
 }
 
+func TestWrongKeyInUTF16NamesItsEncoding(t *testing.T) {
+	a := startFakeAgent(t, map[string]any{"error": api.Errorf(api.Usage, "wrong key").WithCause(api.CauseWrongKey)})
+	a.status = 400
+	file := filepath.Join(t.TempDir(), "key")
+	for key, isNamed := range map[string]bool{"k\x00e\x00y\x00": true, "key": false} {
+		if err := os.WriteFile(file, []byte(key), 0o600); err != nil {
+			t.Fatal(err)
+		}
+
+		code, _, stderr := run("", "backup", "target", "add", "nas", "dir:/mnt/nas", "--key-file", file)
+		if code != 2 || strings.Contains(stderr, "UTF-16") != isNamed {
+			t.Errorf("%q: exit code %d, %s", key, code, stderr)
+		}
+	}
+}
+
 // TestBackupInit checks that `backup init` adds a target and writes its key to --key-file.
 func TestBackupInit(t *testing.T) {
 	a := startFakeAgent(t, api.BackupTarget{Name: "nas", New: true, Key: "ABCD-EFGH"})

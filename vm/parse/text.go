@@ -24,7 +24,7 @@ const MaxFileSize = 1 << 20
 func ReadTextFile(path string) ([]byte, error) { return readFile(path, NormalizeText) }
 
 // ReadKeyFile is like ReadTextFile for an encryption key, which may also consist of random bytes.
-func ReadKeyFile(path string) ([]byte, error) { return readFile(path, decodeMarked) }
+func ReadKeyFile(path string) ([]byte, error) { return readFile(path, decodeKey) }
 
 // ReadText is like ReadTextFile for an open reader. displayName is used in error messages.
 func ReadText(in io.Reader, displayName string) ([]byte, error) {
@@ -68,6 +68,17 @@ func NormalizeText(data []byte) ([]byte, error) {
 
 func decodeMarked(data []byte) ([]byte, error) { return decode(data, encoding.Nop, "UTF-16") }
 
+// decodeKey accepts random bytes that happen to begin like UTF-16. To correct or convert them would destroy the key.
+func decodeKey(data []byte) ([]byte, error) {
+	text, err := decodeMarked(data)
+	if err != nil {
+		return withLF(data), nil
+	}
+	return text, nil
+}
+
+func withLF(text []byte) []byte { return bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")) }
+
 // decode reads data in the encoding of its byte order mark, or else in unmarked. An error calls the encoding name.
 func decode(data []byte, unmarked encoding.Encoding, name string) ([]byte, error) {
 	text, _, err := transform.Bytes(unicode.BOMOverride(unmarked.NewDecoder()), data)
@@ -80,7 +91,7 @@ func decode(data []byte, unmarked encoding.Encoding, name string) ([]byte, error
 		before, _, _ := bytes.Cut(text, replacement)
 		return nil, fmt.Errorf("line %d is not valid %s: correct it, or convert the file to UTF-8", bytes.Count(before, []byte("\n"))+1, name)
 	}
-	return bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")), nil
+	return withLF(text), nil
 }
 
 func checkNoNUL(text []byte) error {
