@@ -16,6 +16,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/lease"
+	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/membership"
@@ -153,7 +154,7 @@ func TestReplacedPeerStartsAfresh(t *testing.T) {
 			n.Membership.ServeJoin(ctx, wire.NewConn(server, wire.Options{}), wire.Hello{})
 		})()
 		defer client.Close()
-		request := transport.JoinRequest{Secret: token.Secret, Node: "b", PublicKey: anyCert.RawSubjectPublicKeyInfo}
+		request := transport.JoinRequest{Secret: token.Secret, Node: "b", PublicKey: anyCert.RawSubjectPublicKeyInfo, Protocol: protocol.Current}
 		n.Must(transport.Call(wire.NewConn(client, wire.Options{}), request, &transport.JoinReply{}))
 		synctest.Wait()
 
