@@ -114,6 +114,7 @@ func clusterJoin(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	printWarnings(c, cluster.Warnings...)
 	return printResult(c, cluster, func(w *tabwriter.Writer) { printClusterTable(w, cluster) })
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"vmctl/ha/wire"
 	"vmctl/node/lease"
+	"vmctl/node/model"
 	"vmctl/node/records"
 )
 
@@ -128,6 +129,16 @@ func (p *Peers) SupportsFencing() bool { return !p.Members.IsGrown() }
 
 // IsReachable reports whether a message has recently arrived from the named node.
 func (p *Peers) IsReachable(node string) bool { return p.core.IsReachable(node) }
+
+// CheckNotTooOld fails for a node that answers, but is refused for its release. Unlike silence, that does not pass by waiting,
+// and it proves that the host is on.
+func (p *Peers) CheckNotTooOld(node string) error {
+	err := p.ProtocolOf(node).Check("node " + node)
+	if err == nil || !p.IsReachable(node) {
+		return nil
+	}
+	return model.Errorf(model.Conflict, "%v", err)
+}
 
 // Reachable returns the other nodes that answer.
 func (p *Peers) Reachable() []string {

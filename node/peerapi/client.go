@@ -109,7 +109,7 @@ func (r Router) Route(guestName string) (toOwner http.RoundTripper, _ error) {
 		}
 		return nil, err.WithHint("See `vmctl ha why %s`.", guestName)
 	}
-	return r.transport(owner), nil
+	return r.transport(owner)
 }
 
 // GuestName replaces a guest's UUID with its name, unless a command could not find the guest by that name.
@@ -138,10 +138,14 @@ func (r Router) RouteToNode(name string) (http.RoundTripper, error) {
 	if !r.peers.IsReachable(name) {
 		return nil, api.Errorf(api.Unreachable, "node %s does not answer", name)
 	}
-	return r.transport(name), nil
+	return r.transport(name)
 }
 
-// transport returns an HTTP transport to the named node's agent.
-func (r Router) transport(node string) http.RoundTripper {
-	return &http.Transport{DisableKeepAlives: true, DialContext: Dialer(r.peers.Dial, node, ConnPurpose)}
+// transport returns an HTTP transport to the agent of a reachable node.
+func (r Router) transport(node string) (http.RoundTripper, error) {
+	err := r.peers.CheckNotTooOld(node)
+	if err != nil {
+		return nil, api.AsError(err).WithHint("Until then, run the command on node %s itself.", node)
+	}
+	return &http.Transport{DisableKeepAlives: true, DialContext: Dialer(r.peers.Dial, node, ConnPurpose)}, nil
 }

@@ -45,6 +45,10 @@ func (s *Service) Grow(ctx context.Context, options api.GrowOptions) (api.Cluste
 			WithHint("Add the second with `vmctl cluster token` and `vmctl cluster join`.")
 	}
 	if err := s.Peers.SyncIfReachable(ctx, peer.Name); err != nil {
+		tooOld := s.Peers.CheckNotTooOld(peer.Name)
+		if tooOld != nil {
+			return api.Cluster{}, service.Prefixed(attempt, tooOld)
+		}
 		return api.Cluster{}, api.Errorf(api.Unreachable, "%s: node %s does not answer: %v", attempt, peer.Name, err)
 	}
 	if err := s.reporter.awaitPeerConfig(ctx, attempt, peer.Name); err != nil {

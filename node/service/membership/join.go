@@ -103,6 +103,7 @@ func (s *Service) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	if hasReplaced {
 		view.Exposed = s.exposures(s.Node)
 	}
+	view.Warnings = append(view.Warnings, s.describeTooOld(ctx)...) // a member's release shows only in its first records
 	return view, err
 }
 

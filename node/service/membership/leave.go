@@ -163,6 +163,7 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 	_, isMember := s.Peers.Members.Member(node)
 	isUp := slices.Contains(s.Peers.SyncAll(ctx), node) || s.Peers.Members.IsGrown() && s.Peers.IsReachable(node)
 	isUp = isUp && !s.Peers.IsRevoked(node)
+	tooOld := s.Peers.CheckNotTooOld(node)
 	var owned, replicated []string
 	lastCopy := ""  // a guest whose only reachable copy is on that node
 	dependent := "" // a guest whose only lease may come from that node's third vote
@@ -188,6 +189,9 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 		return api.Cluster{}, api.Errorf(api.NotFound, "no node is named %.70q", node).WithHint("`vmctl cluster status` lists them.")
 	case node == s.Node:
 		return api.Cluster{}, api.Errorf(api.Conflict, "%s: that is this node", attempt).WithHint("Run the command on another node.")
+	case tooOld != nil && !s.Peers.IsRevoked(node):
+		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it answers, and may run guests: %v", attempt, tooOld).
+			WithHint("To remove it without an upgrade, power it off for good, and then give --confirm-off.")
 	case isUp && !s.Peers.Members.IsGrown():
 		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it answers, and a pair can remove only a host that is off", attempt).
 			WithHint("See `vmctl cluster leave --help`.")

@@ -146,6 +146,10 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	exchangeCtx, cancel := context.WithTimeout(ctx, service.RequestTimeout)
 	defer cancel()
 	if err := j.Peers.SyncWith(exchangeCtx, j.status.To); err != nil {
+		tooOld := j.Peers.CheckNotTooOld(j.status.To)
+		if tooOld != nil {
+			return nil, service.Prefixed("migrate "+name, tooOld)
+		}
 		return nil, api.Errorf(api.Unreachable, "migrate %s: node %s does not answer: %v", name, j.status.To, err)
 	}
 	if err := j.Peers.CheckAcceptsGuests(j.status.To); err != nil {

@@ -75,6 +75,9 @@ func (s *Service) site(cluster *api.Cluster, views []api.VM) forecast.Site {
 		}
 		facts := guestFacts(cluster, v, spec, s.StandbyOf(now))
 		facts.StorageFencing = storage.DescribeStorageFencing(g, v.Owner)
+		if facts.OwnerSilent && s.Peers.CheckNotTooOld(v.Owner) != nil {
+			facts.Down, facts.DownBrief = "it cannot be judged, because its owner "+v.Owner+" runs a release of vmctl that is too old", ""
+		}
 		site.Guests = append(site.Guests, facts)
 	}
 	return site

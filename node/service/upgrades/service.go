@@ -108,8 +108,10 @@ func (s *Service) survey(ctx context.Context, check bool) (upgrade.Facts, []api.
 		})
 		if err != nil {
 			report = reportOf(node, s.Peers.Info(node).Version, f.Others[slices.Index(names, node)].Position)
-			if report.Silent = true; api.AsError(err).Code == api.Conflict {
-				report.Unfit = api.AsError(err).Message
+			report.Silent = true
+			cause := api.AsError(cmp.Or(s.Peers.CheckNotTooOld(node), err))
+			if cause.Code == api.Conflict {
+				report.Unfit = cause.Message
 			}
 		}
 		return report, nil
