@@ -210,6 +210,12 @@ func (a *Manager) Get(uuid string) *Guest {
 	return a.byID[uuid]
 }
 
+// Exists reports whether the guest with the given UUID is known and not removed. Get also finds one whose cleanup has just begun.
+func (a *Manager) Exists(uuid string) bool {
+	g := a.Get(uuid)
+	return g != nil && !g.IsRemoved()
+}
+
 // List returns all guests, sorted by name. A removed guest is omitted at once, although its
 // processes take a moment to exit, so that no command sees it after the removal has returned.
 func (a *Manager) List() []*Guest {

@@ -110,7 +110,7 @@ func (ts *Targets) filterByGuest(list []storedBackup, name string) []storedBacku
 func (ts *Targets) deletedGuestsNamed(oldestFirst []storedBackup, name string) map[string]bool {
 	last, ever, removed := map[string]bool{}, map[string]bool{}, ts.removed.RemovedGuestNames()
 	for _, t := range oldestFirst {
-		if cmp.Or(removed[t.VM], t.Spec.Name) == name && ts.Guests.Get(t.VM) == nil {
+		if cmp.Or(removed[t.VM], t.Spec.Name) == name && !ts.Guests.Exists(t.VM) {
 			last[t.VM], ever[t.VM] = true, true
 		} else {
 			delete(last, t.VM)

@@ -48,6 +48,11 @@ func (rs *Restorer) RestoreBackup(ctx context.Context, guestName string, o api.B
 	if err != nil {
 		return work, err
 	}
+	err = rs.Guests.WaitForCleanup(ctx, found.VM) // another node may have just removed the guest
+	if err != nil {
+		return work, err
+	}
+
 	found = rs.targets.withCurrentName(found)
 	o = withStartIfResized(found, o)
 	if err := cmp.Or(rs.checkRestoreName(found, o.As), rs.checkRestoreCanStart(found, o), rs.checkUnlocked(ctx, found, o)); err != nil {

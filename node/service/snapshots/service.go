@@ -149,7 +149,7 @@ func (s *Service) listForGuest(ctx context.Context, name string) ([]storedSnapsh
 	var uuids []string
 	removed := s.removed.RemovedGuestNames()
 	for _, snap := range all {
-		if (cmp.Or(removed[snap.VM], snap.Spec.Name) == name || snap.VM == name) && s.Guests.Get(snap.VM) == nil && !slices.Contains(uuids, snap.VM) {
+		if (cmp.Or(removed[snap.VM], snap.Spec.Name) == name || snap.VM == name) && !s.Guests.Exists(snap.VM) && !slices.Contains(uuids, snap.VM) {
 			uuids = append(uuids, snap.VM)
 		}
 	}

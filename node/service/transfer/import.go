@@ -189,7 +189,7 @@ func (im *Importer) checkImportName(name string, snap snapshot.Snapshot, o api.I
 		return api.Errorf(api.Conflict, "import %s: a guest of that name already exists, with UUID %s", name, other.ID).
 			WithHint("Import it under another name with --name NAME.")
 	}
-	if g := im.Guests.Get(snap.VM); g != nil {
+	if g := im.Guests.Get(snap.VM); g != nil && !g.IsRemoved() {
 		return api.Errorf(api.Conflict, "import %s: the same guest already exists here under the name %s", name, g.Name()).
 			WithHint("Import it as a separate guest with --name NAME.")
 	}
