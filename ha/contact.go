@@ -16,8 +16,7 @@ type contact struct {
 	lastSeen       Time
 	reachableSince Time // when the peer or witness last became reachable
 	boot           uint64
-	// These two are from its last Ack.
-	fastFailover, keepsSourceInSync bool
+	fastFailover   bool // from its last Ack
 }
 
 // voters returns the peer followed by every witness in use, in a fixed order.

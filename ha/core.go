@@ -224,7 +224,7 @@ func (c *LeaseCore) onMessage(m Message) {
 		}
 	case Ack:
 		k := c.markSeen(from, m.FromBoot)
-		k.fastFailover, k.keepsSourceInSync = m.FastFailover, m.KeepsSourceInSync
+		k.fastFailover = m.FastFailover
 		if m.Boot == c.boot || c.mutant.has(mutantAckOfOtherBoot) {
 			c.onAck(m)
 		}

@@ -143,7 +143,7 @@ func (c *LeaseCore) StateDigest(now Time) string {
 	for _, k := range c.contacts {
 		d.text(string(k.id))
 		d.num(k.boot)
-		d.flags(k.fastFailover, k.keepsSourceInSync)
+		d.flags(k.fastFailover)
 		d.time(k.lastSeen)
 		d.time(k.reachableSince)
 	}

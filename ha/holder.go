@@ -40,7 +40,7 @@ func (c *LeaseCore) onAck(m Ack) {
 		}
 		var deadline Time
 		if grant.Rev >= g.hold.leaseRev || c.mutant.has(mutantAnyLength) { // accept the lease only if its granter has stored the current lease length
-			g.hold.leaseLength = c.timers.grantLength(m.Lengths, Time(c.timing.Lease))
+			g.hold.leaseLength = c.timers.lease
 			deadline = c.leaseDeadline(m.Seq, g.hold.leaseLength)
 		}
 		if g.rec.isCeded() { // the next standby would not wait for this lease

@@ -31,16 +31,6 @@ func (v *voter) timersFor(c ClusterConfig) timers {
 	return timers{lease: lease, heartbeat: min(Time(v.timing.Heartbeat), lease/5), failureTimeout: v.maxWindow(v.windowFor(c.Lease))}
 }
 
-// grantLength returns the length of a lease that the peer or the witness has just granted. A
-// granter that runs an older release (supportsLengths is false) allows a failover after the default
-// length, so its leases are capped at that length.
-func (t timers) grantLength(supportsLengths bool, defaultLease Time) Time {
-	if !supportsLengths {
-		return min(t.lease, defaultLease)
-	}
-	return t.lease
-}
-
 func (v *voter) leaseOrDefault(length time.Duration) Time {
 	if length == 0 {
 		length = v.timing.Lease

@@ -32,13 +32,11 @@ type Ack struct {
 	Seq      uint64 // copied from the heartbeat
 	Beat     uint64 // set when a node acknowledges a guest's removal: its last message number, so that its older heartbeats cannot revive the guest
 	Grants   []LeaseRenewalResult
-	// Lengths reports that the sender supports configurable lease lengths (GuestRecord.Lease). If
-	// it is false, the sender's grants last at most LeaseTiming.Lease.
-	Lengths bool          `msgpack:",omitempty"`
-	Records []GuestRecord // guests that the heartbeat's sender owns, according to the replier, but did not list
+	Records  []GuestRecord // guests that the heartbeat's sender owns, according to the replier, but did not list
 	// FastFailover reports that the sender would take part in a fast failover.
 	FastFailover bool `msgpack:",omitempty"`
-	// KeepsSourceInSync reports that the sender is a node that honours Switchover.KeepsCopy.
+	// Only 0.5.0 reads these two. Lengths is always set, and KeepsSourceInSync by every node.
+	Lengths           bool `msgpack:",omitempty"`
 	KeepsSourceInSync bool `msgpack:",omitempty"`
 }
 

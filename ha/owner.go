@@ -169,7 +169,7 @@ func (c *LeaseCore) switchOver(e Switchover) {
 		r.Epoch, r.Rev = r.Epoch+1, 0
 		r.Owner, r.Standby = c.peer(), c.self
 		r.Gated, r.Handed, r.Bound = false, true, ""
-		r.Outdated = !e.KeepsCopy || !c.contact(c.peer()).keepsSourceInSync || r.Level == LevelNone
+		r.Outdated = !e.KeepsCopy || r.Level == LevelNone
 		if !r.Outdated && r.Arbiter == "" && c.cluster.arbiter(r.Owner) == c.self { // the preferred node's vote counts from the start
 			r.Arbiter = c.self
 		}

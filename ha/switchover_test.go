@@ -73,13 +73,3 @@ func TestLateAnnouncementAfterAFence(t *testing.T) {
 		t.Errorf("the destination gets %+v\n%s", takeOver, &b.log)
 	}
 }
-
-func TestOlderDestinationOutdatesTheSource(t *testing.T) {
-	b := newHarness(t, ModeWitness)
-	b.addProtectedGuest()
-	b.stop(nodeB)
-	b.feed(nodeA, Received{Message: Ack{From: nodeB, FromBoot: 1}})
-	if b.switchOverKeepingCopy(); !b.disk[nodeA]["web"].Outdated || b.disk[nodeA]["web"].Epoch != 2 {
-		t.Errorf("the source stores %+v", b.disk[nodeA]["web"])
-	}
-}

@@ -83,10 +83,6 @@ func (w *world) hostEvent(k TransitionKind, i, r int) {
 	case Restart:
 		w.stop(i)
 		w.start(i)
-	case ChangeRelease:
-		w.stop(i)
-		h.oldRelease, w.changedRelease = !h.oldRelease, true
-		w.start(i)
 	case PowerOff:
 		w.stop(i)
 		h.power, h.machine = false, [maxGuests]machine{}

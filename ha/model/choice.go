@@ -42,7 +42,6 @@ const (
 	SetLease                                // set the lease length to leaseLengths[A]; only if the search's FaultKinds list includes it
 	FenceFail                               // the device reports failure to A, but may still power the node off
 	OpenGate                                // the agent of A asks to open the gate of guest B
-	ChangeRelease                           // restart A's agent as the release without fast failover, or as the current one; only if in FaultKinds
 )
 
 var kindNames = [...]string{
@@ -53,7 +52,7 @@ var kindNames = [...]string{
 	"delay messages from %s to %s", "deliver a duplicate of delayed %s", "the agent of %s crashes", "the agent of %s is restarted",
 	"%s loses power", "the agent of %s is paused", "%s is suspended", "the store of %s is full", "set the clock rates to %s",
 	"switchover of %s", "set the mode to %s", "set the lease length to %s", "fence operation of %s fails",
-	"%s asks to open the gate of %s", "%s changes its release",
+	"%s asks to open the gate of %s",
 }
 
 // Transition is one transition from a state of the model. The meaning of its operands A and B depends
@@ -123,7 +122,7 @@ func (w *world) choices(b SearchBounds) []Transition {
 		}
 	}
 	for i := range nodes {
-		if w.fastFailover && w.agentRuns(i) && !w.host[i].oldRelease && w.isStandby(i) {
+		if w.fastFailover && w.agentRuns(i) && w.isStandby(i) {
 			add(ReportSilence, i, 0)
 		}
 	}
@@ -166,11 +165,8 @@ func (w *world) appendFaults(list []Transition, only []TransitionKind) []Transit
 			add(Crash, i, 0)
 			add(Restart, i, 0)
 			add(Pause, i, 0)
-			if slices.Contains(only, ChangeRelease) {
-				add(ChangeRelease, i, 0)
-			}
 			for g, m := range w.host[i].machine {
-				if m.gated && !m.opening && !w.host[i].oldRelease {
+				if m.gated && !m.opening {
 					add(OpenGate, i, g)
 				}
 			}

@@ -18,7 +18,7 @@ func (w *world) isMute(i, g int) bool {
 // closeGate closes the gate, commits a checkpoint under it and reports that, if replication is possible.
 func (w *world) closeGate(g int) {
 	e := w.engine[g]
-	if h := &w.host[e.host]; w.fastFailover && !h.oldRelease && w.isServing(g) && e.attached && w.canReplicate(g) {
+	if h := &w.host[e.host]; w.fastFailover && w.isServing(g) && e.attached && w.canReplicate(g) {
 		h.machine[g].gated, h.machine[g].opening = true, false
 		w.host[1-e.host].replica[g].lacksOutput = false
 		w.feed(e.host, ha.OutputGated{Guest: guests[g], Epoch: e.epoch, Gated: true})
@@ -49,31 +49,13 @@ func (w *world) openGate(i, g int, epoch uint64) {
 // noteFastFailover checks that a fast failover rolls back no output.
 func (w *world) noteFastFailover(i int, a ha.TakeOver) {
 	g := guestIndex(a.Guest)
-	if a.Epoch <= w.topEpoch[g] || !a.Fast && !w.host[i].lostEarlyPromise {
+	if a.Epoch <= w.topEpoch[g] || !a.Fast {
 		return
 	}
 	w.fastEpoch[g] = a.Epoch
-	if w.host[i].replica[g].lacksOutput && !w.changedRelease { // a release may have finished it as an ordinary failover
+	if w.host[i].replica[g].lacksOutput {
 		w.violate("%s takes %s over fast and rolls back output that has left", ids[i], a.Guest)
 	}
-}
-
-// withoutFastFailover returns a message as a release that predates fast failover sends or receives it.
-func withoutFastFailover(m ha.Message) ha.Message {
-	switch m := m.(type) {
-	case ha.Heartbeat:
-		return withGated(m, false)
-	case ha.Ack:
-		m.FastFailover = false
-		return m
-	case ha.FailoverPreVote:
-		m.Fast, m.Record = false, ha.GuestRecord{}
-		return m
-	case ha.OwnershipClaim:
-		m.Fast = false
-		return m
-	}
-	return m
 }
 
 func withGated(m ha.Heartbeat, gated bool) ha.Heartbeat {
@@ -86,12 +68,9 @@ func withGated(m ha.Heartbeat, gated bool) ha.Heartbeat {
 
 // asSeenBy returns an event as the agent of host i understands it.
 func (w *world) asSeenBy(i int, ev ha.Event) ha.Event {
-	in, isMessage := ev.(ha.Received)
+	in, _ := ev.(ha.Received)
 	if beat, ok := in.Message.(ha.Heartbeat); ok && w.variant == WitnessAssumesGate && i == witnessIndex {
 		return ha.Received{Message: withGated(beat, true)}
-	}
-	if isMessage && w.host[i].oldRelease {
-		return ha.Received{Message: withoutFastFailover(in.Message)}
 	}
 	return ev
 }

@@ -38,7 +38,7 @@ func TestSafe(t *testing.T) {
 		{FastFailover: true, Depth: 10, Faults: 1},
 		{FastFailover: true, Depth: 6, Faults: 2},
 		{FastFailover: true, Depth: 8, Faults: 3, FaultKinds: []TransitionKind{OpenGate, CutLink, Restart}},
-		{FastFailover: true, Depth: 8, Faults: 3, FaultKinds: []TransitionKind{OpenGate, Isolate, ChangeRelease}},
+		{FastFailover: true, Depth: 8, Faults: 3, FaultKinds: []TransitionKind{OpenGate, Isolate, Restart}},
 		{FastFailover: true, Mode: ha.ModePreferredNode, Depth: 6, Faults: 2},
 	}
 	if !deep {

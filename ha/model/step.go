@@ -36,9 +36,6 @@ func (w *world) start(i int) {
 			h.store[g] = slot{}
 		}
 		r := h.store[g].rec
-		if h.oldRelease && r.PromisedEarly {
-			r.PromisedEarly, h.lostEarlyPromise = false, true
-		}
 		if h.machine[g].opening = false; h.store[g].ok {
 			records = append(records, r)
 		}
@@ -198,9 +195,6 @@ func (w *world) save(i int, a ha.Action) {
 }
 
 func (w *world) send(from, to int, m ha.Message) {
-	if w.host[from].oldRelease {
-		m = withoutFastFailover(m)
-	}
 	switch w.link[from][to] {
 	case linkUp:
 		w.queue = append(w.queue, delivery{to, ha.Received{Message: m}})

@@ -92,9 +92,6 @@ type host struct {
 	machine   [maxGuests]machine
 	replica   [maxGuests]replica
 	inbox     []queuedEvent
-
-	oldRelease       bool // the agent's release predates fast failover
-	lostEarlyPromise bool // such an agent has found a promise that was part of a fast failover
 }
 
 // queuedEvent is an event that a paused or suspended agent has not read yet.
@@ -119,28 +116,27 @@ type fenceRequest struct {
 // world is the state of the whole modelled cluster at one point of the search. Copies of a world
 // share the nodes' and the witness's state machines, copy-on-write.
 type world struct {
-	variant        UnsafeProtocolVariant
-	guestCount     int // number of guests
-	core           [nodes]*ha.LeaseCore
-	witness        *ha.Witness
-	exclusive      [hosts]bool   // the state machine is not shared with another copy
-	agentKeys      [hosts]string // cached encoding of each agent's state, for the key method; "" if stale
-	host           [hosts]host
-	link           [hosts][hosts]linkMode
-	held           []envelope
-	engine         [maxGuests]engine
-	fences         [nodes]fenceRequest
-	mode           ha.TiebreakerMode
-	lastHeartbeat  [nodes]ha.Heartbeat // the last heartbeat that each node received; the unsafe variant StaleHeartbeatAccepted replays it
-	topEpoch       [maxGuests]uint64   // per guest, the highest epoch at which a node has taken it over
-	fastEpoch      [maxGuests]uint64   // per guest, the last epoch that began with a fast failover
-	fastFailover   bool
-	changedRelease bool
-	rate           int
-	gen            uint64
-	faults         int
-	queue          []delivery // empty between transitions
-	violation      string
+	variant       UnsafeProtocolVariant
+	guestCount    int // number of guests
+	core          [nodes]*ha.LeaseCore
+	witness       *ha.Witness
+	exclusive     [hosts]bool   // the state machine is not shared with another copy
+	agentKeys     [hosts]string // cached encoding of each agent's state, for the key method; "" if stale
+	host          [hosts]host
+	link          [hosts][hosts]linkMode
+	held          []envelope
+	engine        [maxGuests]engine
+	fences        [nodes]fenceRequest
+	mode          ha.TiebreakerMode
+	lastHeartbeat [nodes]ha.Heartbeat // the last heartbeat that each node received; the unsafe variant StaleHeartbeatAccepted replays it
+	topEpoch      [maxGuests]uint64   // per guest, the highest epoch at which a node has taken it over
+	fastEpoch     [maxGuests]uint64   // per guest, the last epoch that began with a fast failover
+	fastFailover  bool
+	rate          int
+	gen           uint64
+	faults        int
+	queue         []delivery // empty between transitions
+	violation     string
 }
 
 type delivery struct {
@@ -219,7 +215,7 @@ func (w *world) key(b []byte) []byte {
 	}
 	for i := range w.host {
 		h := &w.host[i]
-		b = append(b, '|', bits(h.power, h.agent, h.paused, h.suspended, h.full, h.oldRelease, h.lostEarlyPromise, w.changedRelease))
+		b = append(b, '|', bits(h.power, h.agent, h.paused, h.suspended, h.full))
 		b = binary.AppendUvarint(b, h.boot)
 		for g := range w.guestCount {
 			m, r := h.machine[g], h.replica[g]

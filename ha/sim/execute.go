@@ -25,7 +25,6 @@ func (h *host) act(a ha.Action) {
 			}
 		}
 	case ha.RenewLease:
-		h.leasedGen = h.agentGen
 		if v := w.volume(a.Guest); v != nil {
 			h.renew(v, a)
 		} else if a.Arm != 0 { // the user removed the guest, but a failover revived it

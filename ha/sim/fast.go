@@ -8,11 +8,10 @@ import (
 	"vmctl/ha"
 )
 
-// FastOptionsForSeed is like OptionsForSeed, for schedules with fast failover. Every fourth has voters of a release
-// without it, and every eighth has component faults.
+// FastOptionsForSeed is like OptionsForSeed, for schedules with fast failover. Every eighth has component faults.
 func FastOptionsForSeed(seed uint64) Options {
 	opt := OptionsForSeed(seed)
-	opt.FastFailover, opt.Downgrades, opt.ComponentFaults, opt.Mode = true, seed%4 == 1, seed%8 == 2, ha.ModeWitness
+	opt.FastFailover, opt.ComponentFaults, opt.Mode = true, seed%8 == 2, ha.ModeWitness
 	if seed%5 == 0 {
 		opt.Mode = ha.ModePreferredNode
 	}

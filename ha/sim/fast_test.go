@@ -28,7 +28,7 @@ func TestFastFailoverSchedules(t *testing.T) {
 	}
 	for name, n := range map[string]int{
 		"fast failovers": total.FastFailovers, "mute copies": total.MuteCopies, "opened gates": total.GatesOpened,
-		"false silences": total.Kinds[FalseSilence], "refusals": total.Refusals, "upgrades": total.Upgrades,
+		"false silences": total.Kinds[FalseSilence], "refusals": total.Refusals,
 	} {
 		if n < 5 && count >= defaultSchedules/16 && len(failures) == 0 {
 			t.Errorf("only %d %s: the schedules cover too little", n, name)

@@ -43,10 +43,6 @@ func (v *volume) serveGate(h *host) {
 	w, g, epoch := v.w, v.gateOn(h), h.machine[v.index].epoch
 	wanted, replicates := v.level == ha.LevelFT && v.bypasses <= 0, v.activeHost() == h && v.engine.attached
 	switch {
-	case !wanted && g.closed && h.predatesFastFailover:
-		if h.leasedGen == h.agentGen { // a real one does not wait even for that, so node/lease keeps it from starting
-			v.openGate(h)
-		}
 	case !wanted && g.closed && g.agent.request == 0:
 		w.lastGateRequest++
 		g.agent.request, g.agent.reported = w.lastGateRequest, false
@@ -114,7 +110,7 @@ func (v *volume) isMute(h *host) bool {
 // noteTakeOver checks that a fast failover rolls back no output, not even that from before the gate closed.
 func (v *volume) noteTakeOver(h *host, a ha.TakeOver) {
 	w, r := v.w, &v.replica[h.index]
-	if a.Epoch <= v.topEpoch || !a.Fast && !h.finishesEarlyPromise {
+	if a.Epoch <= v.topEpoch || !a.Fast {
 		return
 	}
 	v.fastEpoch = a.Epoch
@@ -122,8 +118,7 @@ func (v *volume) noteTakeOver(h *host, a ha.TakeOver) {
 	if w.hosts[1-h.index].executes(v.index) {
 		w.stats.MuteCopies++
 	}
-	// A voter that was downgraded in the middle of a fast failover may have finished it as an ordinary one.
-	if a.Run && r.hasMemory && r.last.ram < v.shown && !w.opt.Downgrades {
+	if a.Run && r.hasMemory && r.last.ram < v.shown {
 		w.violate("%s resumes %s at write %d in a fast failover, but clients have seen the output of write %d", h.id, v.id, r.last.ram, v.shown)
 	}
 }

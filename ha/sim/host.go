@@ -45,11 +45,8 @@ type host struct {
 	inbox       []ha.Event
 	machine     []machine // indexed by guest
 	components
-	release
 
-	falseSilences        int    // active faults that make the prober report a silent peer
-	leasedGen            uint64 // agentGen when the host last got a lease
-	finishesEarlyPromise bool   // a release without fast failover has found a promise that was part of one
+	falseSilences int // active faults that make the prober report a silent peer
 }
 
 func (h *host) running() bool { return h.power && h.agent && h.paused <= 0 && h.suspended <= 0 }
@@ -71,10 +68,6 @@ func (h *host) startAgent() {
 	h.agentGen++
 	h.boot++
 	w := h.w
-	if h.release != (release{}) {
-		w.stats.Upgrades++
-	}
-	h.release = h.drawRelease()
 	w.logf("%s agent starts, incarnation %d", h.id, h.boot)
 	if err := h.newStepper(); err != nil {
 		w.violate("%v", err)
@@ -110,10 +103,6 @@ func (h *host) newStepper() error {
 	records := slices.SortedFunc(maps.Values(h.records), func(a, b ha.GuestRecord) int {
 		return cmp.Compare(a.Guest, b.Guest)
 	})
-	if h.predatesFastFailover {
-		h.finishesEarlyPromise = h.finishesEarlyPromise || slices.ContainsFunc(records, func(r ha.GuestRecord) bool { return r.PromisedEarly })
-		records = h.release.records(records)
-	}
 	if h.isWitness() {
 		core, err := ha.NewWitness(ha.WitnessSetup{Self: h.id, StartCount: h.boot, Timing: w.timing, Start: h.readClock(), Records: records})
 		if err != nil {
@@ -212,7 +201,6 @@ func (h *host) drain() {
 
 func (h *host) handle(ev ha.Event) {
 	h.w.stats.Steps++
-	ev = h.release.event(ev)
 	list := h.core.Step(h.readClock(), ev)
 	if h.w.opt.Log != nil {
 		h.logStep(ev, list)

@@ -164,9 +164,6 @@ func (w *world) heal() {
 		}
 		h.keptOff = false
 		h.powerOn()
-		if h.release != (release{}) {
-			h.stopAgent()
-		}
 		h.startAgent()
 		h.drain()
 	}

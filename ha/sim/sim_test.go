@@ -79,7 +79,7 @@ func checkCoverage(t *testing.T, s Stats) {
 	for name, n := range map[string]int{
 		"failovers": s.TakeOvers, "promotions": s.Promotions, "switchovers": s.Handovers, "yields": s.Yields,
 		"outdated replicas": s.Detached, "resyncs": s.Attached, "claims": s.Claims, "refusals": s.Refusals,
-		"store failures": s.PersistFailures, "thaws": s.Freezes, "mode changes": s.Rebinds, "upgrades": s.Upgrades,
+		"store failures": s.PersistFailures, "thaws": s.Freezes, "mode changes": s.Rebinds,
 		"resumes": s.Resumes, "restarts": s.Restarts, "checkpoints": s.Checkpoints, "boots": s.Starts,
 		"kills for a stopped guard": s.AgentKills, "suspensions": s.Suspensions, "fence operations": s.Shots,
 	} {

@@ -14,7 +14,7 @@ import (
 type Stats struct {
 	Runs, Steps, Faults, FewestFaults                                          int
 	TakeOvers, Promotions, Handovers, Yields, Detached, Attached               int
-	Claims, Refusals, PersistFailures, Starts, Freezes, Rebinds, Upgrades      int
+	Claims, Refusals, PersistFailures, Starts, Freezes, Rebinds                int
 	Checkpoints, Resumes, Restarts, GuardStops, AgentKills, Suspensions, Shots int
 	Orphans                                                                    int // create requests that were never confirmed
 	LongestOutage, LongestHealing                                              time.Duration
@@ -46,7 +46,7 @@ func (s *Stats) Add(other Stats) {
 		{&s.TakeOvers, other.TakeOvers}, {&s.Promotions, other.Promotions}, {&s.Handovers, other.Handovers},
 		{&s.Yields, other.Yields}, {&s.Detached, other.Detached}, {&s.Attached, other.Attached},
 		{&s.Claims, other.Claims}, {&s.Refusals, other.Refusals}, {&s.PersistFailures, other.PersistFailures},
-		{&s.Starts, other.Starts}, {&s.Freezes, other.Freezes}, {&s.Rebinds, other.Rebinds}, {&s.Upgrades, other.Upgrades},
+		{&s.Starts, other.Starts}, {&s.Freezes, other.Freezes}, {&s.Rebinds, other.Rebinds},
 		{&s.Checkpoints, other.Checkpoints}, {&s.Resumes, other.Resumes}, {&s.Restarts, other.Restarts},
 		{&s.GuardStops, other.GuardStops}, {&s.AgentKills, other.AgentKills}, {&s.Suspensions, other.Suspensions}, {&s.Shots, other.Shots},
 		{&s.Orphans, other.Orphans}, {&s.StoppedTakeOvers, other.StoppedTakeOvers},

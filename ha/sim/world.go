@@ -23,8 +23,6 @@ type Options struct {
 	FaultKinds             []FaultKind       // fault kinds to draw; nil means all
 	// VaryLease changes the lease length repeatedly during the run.
 	VaryLease bool
-	// Upgrades starts some agents as a release that predates configurable lease lengths.
-	Upgrades bool
 	// FalselyConfirmPeerOff has operators falsely confirm that the peer is off, for guests that run under
 	// leases. If it is not set, the seed decides.
 	FalselyConfirmPeerOff bool
@@ -33,8 +31,6 @@ type Options struct {
 	Storage         Storage
 	// FastFailover gives the guests the protection level ft and a gate, and the nodes a prober.
 	FastFailover bool
-	// Downgrades starts some agents, at any time, as a release that predates fast failover.
-	Downgrades bool
 	// SourceKeepsCopy keeps the source of a switchover in sync, and adds races around switchovers.
 	SourceKeepsCopy bool
 	// StoppedGuests stops the guests often, and has their standbys ask for them meanwhile.
@@ -49,9 +45,9 @@ type Options struct {
 }
 
 // OptionsForSeed returns the standard options for a seed. The lease length changes for every fourth
-// seed, and for every eighth some agents are also upgraded. In two of three seeds, the source of a switchover stays in sync.
+// seed. In two of three seeds, the source of a switchover stays in sync.
 func OptionsForSeed(seed uint64) Options {
-	return Options{Seed: seed, VaryLease: seed%4 == 3, Upgrades: seed%8 == 7, SourceKeepsCopy: seed%3 != 0}
+	return Options{Seed: seed, VaryLease: seed%4 == 3, SourceKeepsCopy: seed%3 != 0}
 }
 
 // InjectedProtocolViolations selects assumptions of the lease protocol or the replication engine
@@ -199,7 +195,6 @@ func (w *world) send(from, to *host, m ha.Message) {
 	if l.cut > 0 || w.chance(l.loss) {
 		return
 	}
-	m = from.release.message(m)
 	copies := 1
 	if w.chance(l.duplicate) {
 		copies = 2
