@@ -80,6 +80,9 @@ func receiveReply[T ha.Message](v *voter) (reply T, err error) {
 	if err != nil {
 		return reply, err
 	}
+	if kind == lease.KindPulse {
+		return receiveReply[T](v)
+	}
 	reply, ok := message.(T)
 	if !ok {
 		return reply, fmt.Errorf("a reply of another kind: %+v", message)
