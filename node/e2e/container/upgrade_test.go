@@ -17,8 +17,9 @@ const (
 	fillDisk     = "mount -t tmpfs -o size=1M full /var/cache; ! cat /dev/zero >/var/cache/filler"
 )
 
-func TestUpgradeOfAPairInstallsEachRelease(t *testing.T) {
-	s := newSite(t, 2)
+// The site has three hosts, because a plan over two releases would strand a pair's witness.
+func TestUpgradeInstallsEachRelease(t *testing.T) {
+	s := newSite(t, 3)
 	a, b := s.hosts[0], s.hosts[1]
 	checkConnection := s.holdConnection()
 	a.run("apt-mark hold vmctl")
@@ -28,8 +29,6 @@ func TestUpgradeOfAPairInstallsEachRelease(t *testing.T) {
 	a.expectRefusal("vmctl cluster rotate-keys", "upgrade has not ended")
 	a.run("vmctl upgrade pause --drop")
 
-	a.expectRefusal(startUpgrade+"--to 0.6.0", "which the hosts would refuse") // the witness would be two releases behind
-	a.run("vmctl witness remove && vmctl ha mode bias --bias b")
 	b.run(startUpgrade + "--to 0.6.0 --window " + time.Now().UTC().Format("'15:04 UTC'"))
 	s.await(b, "a 0.4.0 installing")
 	b.run("vmctl upgrade pause")
