@@ -24,7 +24,8 @@ var (
 // readAdvice returns the commands that `status`, the alarms and `ha why` print on the hosts that have not failed.
 func (s *site) readAdvice() (all []advice, _ error) {
 	for _, n := range s.Agents {
-		if slices.Contains(s.failedHosts, n.Node) {
+		isOff := s.isHomeLost && slices.Contains(s.homeHosts(), n.Node)
+		if isOff || slices.Contains(s.failedHosts, n.Node) {
 			continue
 		}
 

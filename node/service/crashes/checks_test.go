@@ -24,6 +24,7 @@ const patience = 3 * time.Minute
 type site struct {
 	*agenttest.Site
 	failedHosts []string
+	isHomeLost  bool // the operation's preparation has cut the power of the whole first site
 	// hasIntervened is set once the user has done what the manual asks for after an interruption.
 	hasIntervened bool
 }

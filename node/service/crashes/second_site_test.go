@@ -64,6 +64,7 @@ func (s *site) homeHosts() []string {
 
 func loseHome(_ context.Context, s *site) error {
 	s.Inject(agenttest.PowerCut, s.homeHosts()...)
+	s.isHomeLost = true
 	return nil
 }
 
@@ -77,6 +78,7 @@ func checkPromoted(s *site, r *request) error {
 		s.hasIntervened = true
 		s.OnStep(nil)
 		s.Start(s.homeHosts()...)
+		s.isHomeLost = false
 	}
 	return checkMoved(false)(s, r)
 }
