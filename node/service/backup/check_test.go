@@ -169,7 +169,8 @@ func TestOwnRemovalsExplainNoLoss(t *testing.T) {
 		removedText(stored, ""): false, removedText(stored, " by its user"): false,
 	} {
 		found := removals{backups: map[string]bool{}}
-		if found.add(records.WithUnlistedRemoval(api.Event{Kind: "backup-removed", Message: message}), "nas"); found.contains(missing) != want {
+		found.add(records.WithUnlistedRemoval(api.Event{Kind: "backup-removed", Message: message}), "nas")
+		if found.contains(missing) != want {
 			t.Errorf("%q explains a missing record: %v", message, !want)
 		}
 	}

@@ -139,7 +139,8 @@ func (c *claims) changeProgress(id string, mayCreate bool, change func(*progress
 	if before != nil {
 		next = *before
 	}
-	if change(&next); err != nil || before == nil && !mayCreate || before != nil && next == *before {
+	change(&next)
+	if err != nil || (before == nil && !mayCreate) || (before != nil && next == *before) {
 		return err
 	}
 	return c.progress.Set(id, &next)

@@ -40,7 +40,8 @@ func (w *worker) verifyNewest(ctx context.Context, st standing) error {
 	store, points, err := w.service.pointsOf(ctx, st)
 	point := offsite.Contents{Points: points}.Newest()
 	defer w.inboxes.pin(point.ID)()
-	if w.intake.unlock(); err == nil {
+	w.intake.unlock()
+	if err == nil {
 		_, err = store.Verify(ctx, point.Key)
 	}
 	if !errors.Is(err, repository.ErrDamaged) {

@@ -59,7 +59,8 @@ func (c *Cloner) deliver(ctx context.Context, uuid string, op storedCreation, wo
 	owner := peerapi.Client(c.Peers, op.Params.Destination)
 	defer owner.Close()
 	v, err := owner.VM(ctx, uuid)
-	if owner.Force = op.Params.Force; err == nil && !v.Run { // this tells why the start has failed
+	owner.Force = op.Params.Force
+	if err == nil && !v.Run { // this tells why the start has failed
 		_, err = owner.Act(ctx, uuid, api.Start, 0)
 	}
 	if err != nil {
