@@ -63,7 +63,7 @@ import (
 
 // wire reads the stored state, and builds all components.
 func (n *Node) wire(ctx context.Context) (err error) {
-	n.base = service.Base{Node: n.config.Name, StateDir: n.config.StateDir, Boot: n.env.Boot(), Log: n.log}
+	n.base = service.Base{Node: n.config.Name, StateDir: n.config.StateDir, Boot: n.env.Boot(), DB: n.db, Log: n.log}
 	if n.base.Self, err = cluster.RecordAgentStart(n.db, n.config.Name); err != nil {
 		return err
 	}

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"vmctl/node/guest"
+	"vmctl/node/records"
+	"vmctl/store"
 )
 
 // HasRemovedOwner reports whether a guest belongs to another node, whose host was removed.
@@ -45,17 +47,33 @@ func (b *Base) AdviseRecovery(g *guest.Guest) string {
 	removal := removalCommands(g)
 	if g.State().LocalState().HasDisks() {
 		return fmt.Sprintf("This node has an incomplete or outdated copy of its disks, which cannot be promoted. Save that copy if you need it "+
-			"(by default it is in %s), because removing the guest with %s deletes it. If it has a backup, `vmctl backup restore %s` then restores it.",
-			g.Layout.DisksDir(), removal, name)
+			"(by default it is in %s), because removing the guest with %s deletes it. %s",
+			g.Layout.DisksDir(), removal, b.adviseRestore(g))
 	}
-	return fmt.Sprintf("It has no replica. Remove it with %s. If it has a backup, `vmctl backup restore %s` then restores it.", removal, name)
+	return fmt.Sprintf("It has no replica. Remove it with %s. %s", removal, b.adviseRestore(g))
 }
 
 // AdviseRecoveryOfDisowned names the commands that bring back a guest without a replica, which its owner's present host does not know
 // as its own.
 func (b *Base) AdviseRecoveryOfDisowned(g *guest.Guest, owner string) string {
-	return fmt.Sprintf("If `vmctl --node %s vm register` lists its files, register them. Otherwise remove it with %s. "+
-		"If it has a backup, `vmctl backup restore %s` then restores it.", owner, removalCommands(g), g.Name())
+	return fmt.Sprintf("If `vmctl --node %s vm register` lists its files, register them. Otherwise remove it with %s. %s",
+		owner, removalCommands(g), b.adviseRestore(g))
+}
+
+// adviseRestore names the restore of a removed guest, unless the catalog has no backup of it.
+func (b *Base) adviseRestore(g *guest.Guest) string {
+	var hasBackup bool
+	err := b.DB.View(func(tx *store.Tx) error {
+		rows, err := records.Backups.List(tx, records.BackupStatusKey(g.ID, ""))
+		for _, row := range rows {
+			hasBackup = hasBackup || (!row.Value.Removed && !row.Value.Guest.Last.IsZero())
+		}
+		return err
+	})
+	if err == nil && !hasBackup {
+		return "This node knows of no backup of it."
+	}
+	return fmt.Sprintf("`vmctl backup restore %s` then restores its backup.", g.Name())
 }
 
 // HasNoReplica reports whether no member has a replica of a guest.

@@ -14,6 +14,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/node/state"
+	"vmctl/store"
 	"vmctl/vm"
 	"vmctl/vm/boottime"
 	"vmctl/vm/disk"
@@ -28,6 +29,7 @@ type Base struct {
 	Node     string
 	StateDir string
 	Boot     boottime.Boot
+	DB       *store.DB
 	Self     *cluster.LocalNode
 	Guests   *guest.Manager
 	Peers    *cluster.Peers

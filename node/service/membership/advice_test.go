@@ -49,6 +49,9 @@ func TestAdviceDoesNotPromoteAnIncompleteReplica(t *testing.T) {
 		advice := clitest.Follow(s.C, reasonOf(s.C, "db"), "--node a")
 		clitest.Follow(s.A, advice, "vm set")
 		clitest.Follow(s.A, advice, "vm rm")
+		if command := clitest.Find(advice, "backup restore"); command != "" {
+			t.Errorf("the guest has no backup, but the advice is %q", command)
+		}
 	})
 }
 
