@@ -16,6 +16,7 @@ import (
 
 	"vmctl/ha/wire"
 	"vmctl/node/api"
+	"vmctl/node/protocol"
 	"vmctl/node/transport"
 )
 
@@ -73,7 +74,8 @@ func TestBadFramesFromMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	member, _, err := transport.JoinCluster(ctx, transport.TCP{}, a.addr, token, transport.JoinRequest{Node: "b", Addr: freeAddr(t)})
+	request := transport.JoinRequest{Node: "b", Addr: freeAddr(t), Protocol: protocol.Current}
+	member, _, err := transport.JoinCluster(ctx, transport.TCP{}, a.addr, token, request)
 	if err != nil {
 		t.Fatal(err)
 	}
