@@ -101,7 +101,7 @@ func dialAs(t *testing.T, member *transport.TLSIdentity, addr, purpose, guest st
 	if err != nil {
 		t.Fatal(err)
 	}
-	hello := wire.Hello{Cluster: member.Cluster, Node: member.Node, Purpose: purpose, Guest: guest}
+	hello := wire.Hello{Cluster: member.Cluster, Node: member.Node, Purpose: purpose, Guest: guest, Protocol: int(protocol.Current)}
 	if _, err := wire.ClientHandshake(wire.NewConn(conn, wire.Options{}), hello); err != nil {
 		t.Fatalf("%s: %v", purpose, err)
 	}
