@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/node/cli/clitest"
 	"vmctl/node/service/agenttest"
 )
@@ -108,7 +109,12 @@ func (s *site) runWithOperator(r *recorder) error {
 		if !isPromotion {
 			continue
 		}
-		guest, err := s.Agent(a.host).Client.VM(s.T.Context(), strings.Fields(arguments)[0])
+		name := strings.Fields(arguments)[0]
+		guest, err := s.Agent(a.host).Client.VM(s.T.Context(), name)
+		fact, isChanged := r.crash.operation.changes[name]
+		if err != nil && isChanged && fact == "" && api.AsError(err).Code == api.NotFound { // the new owner has completed the removal
+			continue
+		}
 		if err == nil {
 			err = s.checkDesiredState(guest)
 		}
