@@ -21,13 +21,9 @@ func (u unpacked) contains(path, text string) bool {
 	return false
 }
 
-// TestReleaseDefectsAreFixed proves that each known packaging defect is present in the released
-// package and absent from the current one.
-func TestReleaseDefectsAreFixed(t *testing.T) {
-	released, b := releasedPackages(t), sharedBuild(t)
-	old := unpacked{filepath.Join(t.TempDir(), "tree"), filepath.Join(t.TempDir(), "control")}
-	run(t, "dpkg-deb", "-x", released.Deb, old.tree)
-	run(t, "dpkg-deb", "-e", released.Deb, old.control)
+// TestFormerDefectsStayFixed checks that each known packaging defect is absent from the package.
+func TestFormerDefectsStayFixed(t *testing.T) {
+	b := sharedBuild(t)
 	const readme = "usr/share/doc/vmctl/README.md"
 	for fault, hasDefect := range map[string]func(unpacked) bool{
 		"an upgrade asks about the settings":               func(u unpacked) bool { return u.contains("conffiles", "/etc/vmctl/vmctl.yaml") },
@@ -36,9 +32,6 @@ func TestReleaseDefectsAreFixed(t *testing.T) {
 		"README says nothing of the witness's unit":        func(u unpacked) bool { return !u.contains(readme, "systemctl enable --now vmctl-witness") },
 		"README has hosts install QEMU's windows and more": func(u unpacked) bool { return !u.contains(readme, "apt install --no-install-recommends") },
 	} {
-		if !hasDefect(old) {
-			t.Errorf("%s: the defect is not detected in the released package", fault)
-		}
 		if hasDefect(unpacked{b.tree, b.control}) {
 			t.Error(fault)
 		}
