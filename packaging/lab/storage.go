@@ -73,11 +73,11 @@ func (h *Host) clearRAM() error {
 
 // FillStateDir uses up all free space in the tmpfs that MountStateTmpfs mounted, until
 // RemoveFillerFiles is called.
-func (h *Host) FillStateDir() error { return h.fill(h.StateDir()) }
+func (h *Host) FillStateDir() error { return h.fillExcept(h.StateDir(), 0) }
 
 // FillGuestRAMDir uses up all free space in the host's RAM directory until RemoveFillerFiles is
 // called.
-func (h *Host) FillGuestRAMDir() error { return h.fill(h.ram) }
+func (h *Host) FillGuestRAMDir() error { return h.fillExcept(h.ram, 0) }
 
 // FillGuestRAMDirExcept is like FillGuestRAMDir but leaves the given number of bytes free.
 func (h *Host) FillGuestRAMDirExcept(freeBytes int64) error { return h.fillExcept(h.ram, freeBytes) }
@@ -87,18 +87,8 @@ func (h *Host) FillStateDirExcept(freeBytes int64) error {
 	return h.fillExcept(h.StateDir(), freeBytes)
 }
 
+// fillExcept never takes more than it keeps, because a write that fails meanwhile would be another fault.
 func (h *Host) fillExcept(dir string, freeBytes int64) error {
-	if err := h.fill(dir); err != nil {
-		return err
-	}
-	info, err := os.Stat(ballastPath(dir))
-	if err != nil {
-		return err
-	}
-	return os.Truncate(ballastPath(dir), max(0, info.Size()-freeBytes))
-}
-
-func (h *Host) fill(dir string) error {
 	file, err := os.OpenFile(ballastPath(dir), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
@@ -112,8 +102,8 @@ func (h *Host) fill(dir string) error {
 		return fmt.Errorf("host %s has no file system of its own to fill at %s", h.Name, dir)
 	}
 	// The free space changes as the guest writes, so retry on ENOSPC.
-	for fs.Bavail > 0 {
-		err := unix.Fallocate(int(file.Fd()), 0, 0, int64(fs.Bavail)*fs.Bsize)
+	for int64(fs.Bavail)*fs.Bsize > freeBytes {
+		err := unix.Fallocate(int(file.Fd()), 0, 0, int64(fs.Bavail)*fs.Bsize-freeBytes)
 		if err == nil {
 			break
 		}
