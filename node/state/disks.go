@@ -318,15 +318,37 @@ func (g *Guest) MoveDiskFileOutOfGuestDir(diskName string, file vm.DiskFile) (st
 	if filepath.Dir(file.Path) != g.Layout.DisksDir() {
 		return file.Path, nil
 	}
-	stateDir := filepath.Dir(filepath.Dir(g.Layout.State))
-	dir := filepath.Join(stateDir, "removed")
-	path := vm.UnusedDiskPath(dir, g.Name()+"-"+diskName, file.Format)
-	err := os.MkdirAll(dir, 0o700)
+	path, err := g.pathToKeep(diskName, file)
 	if err == nil {
-		err = errors.Join(disk.SyncDirectory(stateDir), disk.DurableRenameNoReplace(file.Path, path))
+		err = disk.DurableRenameNoReplace(file.Path, path)
 	}
 	if err != nil {
 		return "", fmt.Errorf("move %s out of the guest's directory: %w", file.Path, err)
 	}
 	return path, nil
+}
+
+// LinkDiskFile gives a disk's file a second name, which no operation on the guest touches, and returns it.
+func (g *Guest) LinkDiskFile(label string, file vm.DiskFile) (string, error) {
+	path, err := g.pathToKeep(label, file)
+	if err != nil {
+		return "", err
+	}
+
+	err = os.Link(file.Path, path)
+	if err != nil {
+		return "", err
+	}
+	return path, disk.SyncDirectory(filepath.Dir(path))
+}
+
+// pathToKeep returns an unused path on the file system of a disk's file, outside the guest's directory.
+func (g *Guest) pathToKeep(label string, file vm.DiskFile) (path string, err error) {
+	dir := filepath.Dir(file.Path)
+	if dir == g.Layout.DisksDir() {
+		stateDir := filepath.Dir(filepath.Dir(g.Layout.State))
+		dir = filepath.Join(stateDir, "removed")
+		err = errors.Join(os.MkdirAll(dir, 0o700), disk.SyncDirectory(stateDir))
+	}
+	return vm.UnusedDiskPath(dir, g.Name()+"-"+label, file.Format), err
 }

@@ -33,7 +33,7 @@ func qcow2Refusal(g *guest.Guest, d specs.Disk) error {
 	case g.State().Record().InstantRestore != nil:
 		return refusal.WithHint("vmctl converts it to raw once it has been streamed, which `vmctl backup finish %s` waits for.", g.Name())
 	case file.Path != d.Path && disk.HasInternalSnapshots(file.Path, file.Format):
-		return refusal.WithHint("`vmctl vm disk move %s %s %s --format raw --force` converts it, and discards its internal snapshots.",
+		return refusal.WithHint("vmctl is converting it, and keeps its internal snapshots aside. `vmctl vm disk move %s %s %s --format raw --force` would discard them.",
 			g.Name(), d.Name, api.DefaultDirectory)
 	}
 	return refusal.WithHint("`vmctl vm disk move %s %s %s --format raw` converts it.", g.Name(), d.Name, api.DefaultDirectory)

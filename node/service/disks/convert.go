@@ -5,12 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/operation"
 	"vmctl/node/replication"
@@ -27,7 +29,7 @@ const (
 	maxConversionRetry = 30 * time.Minute
 )
 
-// errInternalSnapshots means that a conversion would discard something, which only the user may decide.
+// errInternalSnapshots means that an image is left alone, because it is safe as it is, and holds more than a copy would.
 var errInternalSnapshots = errors.New("the image has internal snapshots")
 
 // Converter turns the qcow2 images of SATA disks into raw files, because flushing them after each write is slow, and
@@ -154,17 +156,21 @@ func (c *Converter) relocate(ctx context.Context, g *guest.Guest, diskName strin
 	}
 
 	file := g.DiskFile(disks[i])
-	if disk.HasInternalSnapshots(file.Path, file.Format) {
+	hasSnapshots := disk.HasInternalSnapshots(file.Path, file.Format)
+	if hasSnapshots && c.mover.canFlushWrites(g) {
 		return errInternalSnapshots
 	}
 	if !g.IsRunning() {
 		g.Primary.Relocator.RemoveLeftoverFiles() // an interrupted copy takes the room of the next
 	}
 
+	options := c.inPlace(file.Path)
+	options.Force = hasSnapshots // keepImage saves them
+
 	var status api.DiskMove
 	var relocation replication.DiskRelocation
 	err := g.StepInBackground(ctx, func() (err error) {
-		status, relocation, err = c.mover.plan(ctx, g, diskName, c.inPlace(file.Path))
+		status, relocation, err = c.mover.plan(ctx, g, diskName, options)
 		return err
 	})
 	if err != nil || status.State == api.DiskMoved {
@@ -176,11 +182,39 @@ func (c *Converter) relocate(ctx context.Context, g *guest.Guest, diskName strin
 		return err
 	}
 
+	if hasSnapshots {
+		settle, err := c.keepImage(g, disks[i])
+		if err != nil {
+			return fmt.Errorf("keep its internal snapshots: %w", err)
+		}
+		defer settle()
+	}
+
 	_, err = c.mover.execute(ctx, g, status, relocation, func(api.DiskMove) {})
 	if err != nil {
 		return fmt.Errorf("copy it to %s: %w", relocation.To.Path, err)
 	}
 	return nil
+}
+
+// keepImage makes a disk's image outlast the relocation that follows, whenever that is interrupted. settle must be called afterwards.
+func (c *Converter) keepImage(g *guest.Guest, d specs.Disk) (settle func(), err error) {
+	file := g.DiskFile(d)
+	kept, err := g.LinkDiskFile(d.Name+"-snapshots", file)
+	if err != nil {
+		return nil, err
+	}
+
+	return func() {
+		if g.DiskFile(d) == file {
+			_ = os.Remove(kept) // a second name takes no room
+			return
+		}
+
+		text := fmt.Sprintf("the former image of disk %s of %s, with its internal snapshots, is kept in %s on node %s until you delete it",
+			d.Name, g.Name(), kept, c.mover.Node)
+		c.mover.Journal.Record(events.Warning, "disk-moved", g.Name(), text)
+	}, nil
 }
 
 // inPlace returns the options of a move that makes an image raw and keeps it in its pool or directory.

@@ -1,7 +1,6 @@
 package disks
 
 import (
-	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -68,8 +67,6 @@ func (u unsafeImage) remedy() string {
 		return "vmctl converts it to raw as soon as the disks have been streamed"
 	case u.isUserFile:
 		return "`" + command + "` switches to a raw copy, and leaves your file in place"
-	case errors.Is(u.failure, errInternalSnapshots):
-		return "it has internal snapshots, which `" + command + " --force` discards"
 	case u.failure != nil:
 		return "its conversion to raw has failed and will be retried: " + events.JoinLines(u.failure.Error())
 	}

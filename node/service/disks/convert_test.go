@@ -104,15 +104,17 @@ func TestDiskBecomesRawOnlyAfterItsStreaming(t *testing.T) {
 	wantFormat(n, "web", specs.FormatRaw)
 }
 
-func TestOnlyTheUserDiscardsInternalSnapshots(t *testing.T) {
+func TestConversionKeepsInternalSnapshots(t *testing.T) {
 	n := newGuestWithQcow2(t, specs.BusSATA)
 	n.Must(exec.Command("qemu-img", "snapshot", "-c", "before", n.WantData("web")).Run())
 
-	alarm := convert(n)
-	wantFormat(n, "web", specs.FormatQcow2)
-
-	followAdvice(n, alarm)
+	if alarm := convert(n); alarm != "" {
+		t.Error(alarm)
+	}
 	wantFormat(n, "web", specs.FormatRaw)
+
+	kept := filepath.Join(n.StateDir, "removed", "web-disk0-snapshots.qcow2")
+	n.Must(exec.Command("qemu-img", "snapshot", "-a", "before", kept).Run())
 }
 
 func TestOnlyTheUserReplacesTheirOwnFile(t *testing.T) {
