@@ -124,8 +124,7 @@ type uefiFlash struct {
 	address, size int64
 }
 
-// openFlash locates the UEFI flash in the memory of the QEMU process pid, using that QEMU's
-// monitor. It fails while the guest is writing to the flash.
+// openFlash locates the UEFI flash in the memory of the QEMU process pid, using that QEMU's monitor.
 func openFlash(ctx context.Context, monitor qmp.Executor, pid int) (_ *uefiFlash, err error) {
 	f := &uefiFlash{}
 	// Open /proc/PID/mem first: if QEMU answers afterwards, the PID cannot have been reused.
@@ -136,10 +135,34 @@ func openFlash(ctx context.Context, monitor qmp.Executor, pid int) (_ *uefiFlash
 	if f.size = sizes[flashBlock]; err == nil {
 		f.address, err = qmp.HostAddressInRegion(ctx, monitor, flashEndAddress-f.size, flashBlock)
 	}
+	if errors.Is(err, qmp.ErrNotMapped) {
+		f.address, err = f.findUnmapped(pid)
+	}
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("find the guest's firmware: %w", err), f.Close())
 	}
 	return f, nil
+}
+
+// findUnmapped returns the address of a flash that the guest is writing to, which QEMU does not map as memory meanwhile.
+// The signature of its first firmware volume tells it from the ACPI tables, which may have the same size.
+func (f *uefiFlash) findUnmapped(pid int) (int64, error) {
+	const signature, signatureOffset = "_FVH", 0x28
+
+	addresses, err := ramBlocksOfSize(pid, f.size)
+	if err != nil {
+		return 0, err
+	}
+
+	addresses = slices.DeleteFunc(addresses, func(address int64) bool {
+		found := make([]byte, len(signature))
+		_, err := f.process.ReadAt(found, address+signatureOffset)
+		return err != nil || string(found) != signature
+	})
+	if len(addresses) != 1 {
+		return 0, qmp.ErrNotMapped
+	}
+	return addresses[0], nil
 }
 
 // Close closes the handle to QEMU's memory.

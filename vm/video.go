@@ -86,7 +86,11 @@ func OpenVRAMMirror(ctx context.Context, monitor qmp.Executor, pid int, vgaID, r
 	if m.pagemap, err = os.Open(filepath.Join(proc, "pagemap")); err != nil {
 		return nil, fmt.Errorf("copy the video memory: %w", err)
 	}
-	if m.address, err = findVRAM(ctx, monitor, vgaID, size); err != nil {
+	m.address, err = findVRAM(ctx, monitor, vgaID, size)
+	if errors.Is(err, ErrVideoMemoryUnmapped) {
+		m.address, err = findUnmappedVRAM(pid, size)
+	}
+	if err != nil {
 		return nil, err
 	}
 	if m.file, err = os.OpenFile(ramPath, os.O_RDWR, 0); err != nil {
@@ -200,8 +204,8 @@ func ReadVRAMCopy(ramPath string, offset, size int64) ([]byte, error) {
 	return data, nil
 }
 
-// ErrVideoMemoryUnmapped means that the guest has not mapped its video memory, for example
-// because the firmware has not run yet. QEMU cannot report the memory's address then.
+// ErrVideoMemoryUnmapped means that QEMU cannot report the address of the video memory, because the guest has not
+// mapped it, and that QEMU has other memory that looks the same.
 var ErrVideoMemoryUnmapped = errors.New("the guest has not mapped its video memory")
 
 // findVRAM returns the address of a VGA's memory in the QEMU process. The address is stable for the
@@ -230,6 +234,18 @@ func findVRAM(ctx context.Context, c qmp.Executor, device string, size int64) (u
 		}
 	}
 	return 0, fmt.Errorf("locate the video memory: %w", ErrVideoMemoryUnmapped)
+}
+
+// findUnmappedVRAM is findVRAM for a guest whose firmware has not set up the VGA yet, or whose system has disabled it.
+func findUnmappedVRAM(pid int, size int64) (uint64, error) {
+	addresses, err := ramBlocksOfSize(pid, size)
+	if err == nil && len(addresses) != 1 {
+		err = ErrVideoMemoryUnmapped
+	}
+	if err != nil {
+		return 0, fmt.Errorf("locate the video memory: %w", err)
+	}
+	return uint64(addresses[0]), nil
 }
 
 // vramHostAddress translates a guest-physical address of the video memory to an address in the QEMU

@@ -133,15 +133,14 @@ func (g *guest) draw(t *testing.T, m *vm.VRAMMirror) {
 func TestScreenSurvives(t *testing.T) {
 	ctx := t.Context()
 	from := launch(t, vm.StartOptions{Paused: true})
-	if _, err := from.open(ctx); !errors.Is(err, vm.ErrVideoMemoryUnmapped) {
-		t.Errorf("before the firmware has run: %v", err)
+	m, err := from.open(ctx)
+	if err != nil {
+		t.Fatalf("before the firmware has mapped the video memory: %v", err)
 	}
+	defer m.Close()
 	if err := qmp.Cont(ctx, from.monitor); err != nil {
 		t.Fatal(err)
 	}
-	var m *vm.VRAMMirror
-	await(t, func() (err error) { m, err = from.open(ctx); return err })
-	defer m.Close()
 	// Wait for the firmware's text to appear on the screen.
 	await(t, func() error {
 		if blank(from.copied(t, m)) {

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// TestWaitForFirmwareIsLoggedOnce checks the attempts, ten a second, while UEFI has not mapped the video memory.
-func TestWaitForFirmwareIsLoggedOnce(t *testing.T) {
+// TestSkippedCheckpointsAreLoggedOnce checks the attempts, ten a second, while the guest cannot be captured.
+func TestSkippedCheckpointsAreLoggedOnce(t *testing.T) {
 	p, dial := newFakeGuest(t, 1<<20, nil).protect(t, nil)
 	var log strings.Builder
 	p.log = slog.New(slog.NewTextHandler(&log, nil))

@@ -206,7 +206,7 @@ func snapshotError(op string, err error) error {
 		return err
 	case errors.Is(err, checkpoint.ErrCaptureNotReady):
 		return api.Errorf(api.Failed, "%s: %v", op, err).
-			WithHint("If the guest is still starting, try again in a few seconds. --no-memory snapshots its disks now.")
+			WithHint("When that has changed, try again. --no-memory snapshots its disks now.")
 	case errors.Is(err, repository.ErrDamaged):
 		return api.Errorf(api.Failed, "%s: %v", op, err).
 			WithHint("With --accept-loss, `vmctl snapshot restore` and `vmctl backup restore` restore what is intact, and list the lost ranges.")
