@@ -26,3 +26,17 @@ func Zone() *time.Location {
 
 // Format returns the date and the time of day, for a message.
 func Format(t time.Time) string { return t.In(Zone()).Format(time.DateTime) }
+
+// Offsets describes a zone by its offsets from UTC in the year of now, so that two names for the same time compare equal.
+func Offsets(zone *time.Location, now time.Time) string {
+	offsetIn := func(month time.Month) string {
+		return time.Date(now.UTC().Year(), month, 15, 0, 0, 0, 0, zone).Format("UTC-07:00")
+	}
+
+	january := offsetIn(time.January)
+	july := offsetIn(time.July)
+	if january == july {
+		return january
+	}
+	return january + " (" + july + " in July)"
+}

@@ -16,6 +16,8 @@ type Offer struct {
 	NoNICFilter string `msgpack:"no_nic_filter,omitempty"`
 	// LibTPMS is N for libtpms 0.N, or 0 if that is unknown. The format of a TPM's state changes only with N.
 	LibTPMS int `msgpack:"libtpms,omitempty"`
+	// TimeZone gives the host's offsets from UTC, or is empty if they are unknown. See localtime.Offsets.
+	TimeZone string `msgpack:"time_zone,omitempty"`
 }
 
 // Link is an interface to which a NIC can be attached.
@@ -123,13 +125,20 @@ func (o Offer) ShortfallFor(s Spec, needs NICNeeds, node string) Shortfall {
 func (o Offer) ShortfallAfterMove(s Spec, from Offer, node string) Shortfall {
 	shortfall := o.ShortfallFor(s, from.NeedsOf(s), node)
 	hasOlderLibTPMS := o.LibTPMS != 0 && o.LibTPMS < from.LibTPMS
-	if shortfall.PreventsStart || !s.HasTPM() || !hasOlderLibTPMS {
-		return shortfall
-	}
+	hasOtherTimeZone := o.TimeZone != "" && from.TimeZone != "" && o.TimeZone != from.TimeZone
 
-	// Whether it can depends on the state's profile, so a partner with that release is still better than none.
-	return Shortfall{Text: fmt.Sprintf("the guest may not start there, because libtpms 0.%d cannot read every TPM state of libtpms 0.%d: "+
-		"upgrade libtpms on node %s", o.LibTPMS, from.LibTPMS, node)}
+	switch {
+	case shortfall.PreventsStart:
+		return shortfall
+	case s.HasTPM() && hasOlderLibTPMS:
+		// Whether it can depends on the state's profile, so a partner with that release is still better than none.
+		return Shortfall{Text: fmt.Sprintf("the guest may not start there, because libtpms 0.%d cannot read every TPM state of libtpms 0.%d: "+
+			"upgrade libtpms on node %s", o.LibTPMS, from.LibTPMS, node)}
+	case shortfall.Text == "" && s.OS == OSWindows && hasOtherTimeZone:
+		return Shortfall{Text: fmt.Sprintf("Windows would boot there with a wrong time, because its clock is the host's local time, and node %s "+
+			"has %s instead of %s: give both hosts the guest's time zone", node, o.TimeZone, from.TimeZone)}
+	}
+	return shortfall
 }
 
 // raiseAdvice says how to give the link of a node an MTU.

@@ -60,3 +60,21 @@ func TestOlderLibTPMS(t *testing.T) {
 		}
 	}
 }
+
+func TestWindowsGuestNeedsTheSameTimeZone(t *testing.T) {
+	for _, test := range []struct {
+		system, from, to string
+		isReported       bool
+	}{
+		{OSWindows, "UTC+01:00", "UTC+00:00", true},
+		{OSWindows, "UTC+01:00", "UTC+01:00", false},
+		{OSWindows, "UTC+01:00", "", false},
+		{OSWindows, "", "UTC+01:00", false},
+		{"", "UTC+01:00", "UTC+00:00", false},
+	} {
+		got := Offer{TimeZone: test.to}.ShortfallAfterMove(Spec{OS: test.system}, Offer{TimeZone: test.from}, "b")
+		if strings.Contains(got.Text, "time zone") != test.isReported || got.PreventsStart {
+			t.Errorf("%+v: %+v", test, got)
+		}
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/localtime"
 	"vmctl/vm/network"
 	"vmctl/vm/specs"
 )
@@ -27,6 +28,7 @@ func (s *Service) WatchOffer(ctx context.Context) {
 		offer.NoKVM = describeLack(s.prerequisites(specs.Spec{Accel: specs.AccelKVM}))
 		offer.NoTPM = describeLack(s.prerequisites(specs.Spec{TPM: new(true)}))
 		offer.LibTPMS = vm.InstalledLibTPMS()
+		offer.TimeZone = localtime.Offsets(localtime.Zone(), time.Now())
 		if !canFilter { // the kernel does not take that back
 			offer.NoNICFilter = describeLack(network.CheckNICFilterSupport())
 			canFilter = offer.NoNICFilter == ""
