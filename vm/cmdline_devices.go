@@ -1,6 +1,7 @@
 package vm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -56,7 +57,7 @@ func diskArguments(i int, d specs.Disk, file DiskFile, l Layout) []string {
 // diskDeviceArguments returns the QEMU arguments of the device that uses the i-th disk.
 func diskDeviceArguments(s specs.Spec, i int, l Layout, o StartOptions) []string {
 	d, n, top := s.Disks[i], s.DiskSlotNumber(i), InitialBlockNodes(s.DiskSlotNumber(i)).Top
-	rest := fmt.Sprintf("serial=%s,bootindex=%d", escapeOption(d.Name), bootIndex(s, d.Name, i))
+	rest := fmt.Sprintf("serial=%s,bootindex=%d", escapeOption(cmp.Or(d.Serial, d.Name)), bootIndex(s, d.Name, i))
 	switch d.Bus {
 	case specs.BusFirmware:
 		// Suspend to RAM (ACPI S3) is disabled, because a suspended guest cannot be checkpointed.

@@ -56,6 +56,21 @@ func TestCmdlineGolden(t *testing.T) {
 	}
 }
 
+func TestDiskShowsItsSerialNumber(t *testing.T) {
+	s := specs.Spec{Name: "till", UUID: testUUID, Disks: []specs.Disk{{Size: specs.GiB, Serial: "WD,1"}, {Size: specs.GiB}}}.WithDefaults(testHost())
+	line := strings.Join(Cmdline(s, NewLayout("/a", "/b", "/c", s.UUID), testHost(), StartOptions{}), " ")
+	if !strings.Contains(line, "serial=WD,,1,") || !strings.Contains(line, "serial=disk1,") {
+		t.Errorf("got %s", line)
+	}
+
+	for serial, isValid := range map[string]bool{"WD-1 a_B": true, strings.Repeat("1", 21): false, "a\nb": false} {
+		s.Disks[0].Serial = serial
+		if err := Validate(s, testHost()); (err == nil) != isValid {
+			t.Errorf("%q: %v", serial, err)
+		}
+	}
+}
+
 // hardwareArguments returns the arguments that must be identical on both hosts.
 func hardwareArguments(line []string) string {
 	var arguments []string

@@ -135,7 +135,7 @@ const deviceOptionsHelp = `--disk and --nic can be repeated. Separate their opti
    --disk image=FILE[,size=20G]    a copy of an image, optionally enlarged
    --disk path=FILE,format=raw     an existing disk, used in place
       more options: name=N, format=raw|qcow2, preallocate=true, bus=virtio|sata, removable=true,
-      pool=POOL, replica-pool=POOL (see 'vmctl pool add --help')
+      serial=TEXT, pool=POOL, replica-pool=POOL (see 'vmctl pool add --help')
 ` + nicOptionsHelp
 
 const nicOptionsHelp = `   --nic user,forward=tcp:127.0.0.1:8080:80

@@ -14,6 +14,9 @@ var newerSettings = []setting{
 	{"no_udp_offloads", 6, func(s specs.Spec) bool { return s.NoUDPOffloads }},
 	// That release obeys it, but stores it as unset. It is listed so that the copy that still has it wins.
 	{"durable: false", release050, func(s specs.Spec) bool { return s.Protection.DeclinesDurable() }},
+	{"a disk's serial", 6, func(s specs.Spec) bool {
+		return slices.ContainsFunc(s.Disks, func(d specs.Disk) bool { return d.Serial != "" })
+	}},
 	{"allow-in and allow-out", 6, specs.Spec.HasFirewall},
 	{"the NIC options trunk, dhcp-server, any-address and host-access", 6, func(s specs.Spec) bool {
 		return slices.ContainsFunc(s.NICs, specs.NIC.StatesPermissions)

@@ -34,6 +34,8 @@ type Disk struct {
 	ReplicaPool string `yaml:"replica_pool,omitempty" json:"replica_pool,omitempty" msgpack:"replica_pool,omitempty"`
 	// Volume is the disk's name in Pool if that pool is shared, and empty otherwise. vmctl chooses it.
 	Volume string `yaml:"volume,omitempty" json:"volume,omitempty" msgpack:"volume,omitempty"`
+	// Serial is the serial number that the guest sees. Empty means Name.
+	Serial string `yaml:"serial,omitempty" json:"serial,omitempty" msgpack:"serial,omitempty"`
 }
 
 // Values of Disk.Format.
@@ -88,14 +90,24 @@ func (d Disk) isHostDevice() bool {
 
 var diskNamePattern = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,19}$`)
 
+// MaxDiskSerial is the length of the longest serial number that virtio and SATA disks can show.
+const MaxDiskSerial = 20
+
+// CheckDiskSerial fails unless text is empty or can be a disk's serial number.
+func CheckDiskSerial(text string) error {
+	if len(text) > MaxDiskSerial || strings.ContainsFunc(text, func(r rune) bool { return r < ' ' || r > '~' }) {
+		return fmt.Errorf("use at most %d printable ASCII characters", MaxDiskSerial)
+	}
+	return nil
+}
+
 func (s Spec) checkDisks(f *Problems) {
 	if len(s.Disks) > MaxDisks {
 		f.Add("%d disks: at most %d", len(s.Disks), MaxDisks)
 	}
 	names, paths := map[string]bool{}, map[string]bool{}
 	for i, d := range s.Disks {
-		// The name is the disk's file name and its serial number, of which a guest sees only 20
-		// characters.
+		// The name is the disk's file name and its default serial number.
 		if !diskNamePattern.MatchString(d.Name) {
 			f.Add("disk %d: name %q: use 1 to 20 of a-z, 0-9 and '-'", i, d.Name)
 		} else if names[d.Name] {
@@ -116,6 +128,9 @@ func (d Disk) check(f *Problems) {
 		f.Add("disk %q: say the format of %s, which is raw or qcow2", d.Name, d.Path)
 	case d.Format != FormatRaw && d.Format != FormatQcow2:
 		f.Add("disk %q: format %q: use raw or qcow2", d.Name, d.Format)
+	}
+	if err := CheckDiskSerial(d.Serial); err != nil {
+		f.Add("disk %q: serial %.40q: %v", d.Name, d.Serial, err)
 	}
 	checkPath(f, fmt.Sprintf("disk %q: image", d.Name), d.Image)
 	checkPath(f, fmt.Sprintf("disk %q: path", d.Name), d.Path)
@@ -144,7 +159,7 @@ func (d Disk) check(f *Problems) {
 func HaveSameKernelAndDisks(a, b Spec) bool {
 	return a.Kernel == b.Kernel && a.Initrd == b.Initrd && slices.EqualFunc(a.Disks, b.Disks, func(a, b Disk) bool {
 		if !a.IsFirmwareOrTPM() && !b.IsFirmwareOrTPM() {
-			a.Bus, a.Removable = b.Bus, b.Removable
+			a.Bus, a.Removable, a.Serial = b.Bus, b.Removable, b.Serial
 		}
 		return a == b
 	})

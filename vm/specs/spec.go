@@ -130,7 +130,7 @@ func HardwareOnlySpec(s Spec) Spec {
 	disks, nics := s.Disks, s.NICs
 	s.Disks, s.NICs = nil, nil
 	for i, d := range disks {
-		d.Name, d.Format = fmt.Sprintf("disk%d", i), FormatRaw
+		d.Name, d.Serial, d.Format = fmt.Sprintf("disk%d", i), "", FormatRaw
 		d.Size, d.Image, d.Path, d.Pool, d.ReplicaPool, d.Volume = 0, "", "", "", "", ""
 		s.Disks = append(s.Disks, d)
 	}

@@ -28,7 +28,7 @@ func FilledSpecs() []specs.Spec {
 		Isolation: specs.OnLeaseExpiryKill, Autostart: true, Locked: true, Description: "at the door", Labels: map[string]string{"role": "till"},
 		Disks: []specs.Disk{
 			{Name: "root", Size: specs.MiB, Image: "/images/root", Preallocate: true, Removable: true, Slot: 3, Pool: "ssd", ReplicaPool: "hdd"},
-			{Name: "data", Path: "/data/till.qcow2", Format: specs.FormatQcow2},
+			{Name: "data", Path: "/data/till.qcow2", Format: specs.FormatQcow2, Serial: "DATA1"},
 		},
 		NICs: []specs.NIC{
 			{Bridge: "br0", MAC: "52:54:00:00:00:01", VLAN: 7, Filter: "mac", IP: []string{"192.0.2.2"}, Removable: true, Slot: 3},
