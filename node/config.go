@@ -139,7 +139,8 @@ func ReadConfig(path string) (Config, error) {
 }
 
 func readConfig(path string) (data []byte, config Config, err error) {
-	if data, err = parse.ReadTextFile(path); err != nil {
+	data, err = parse.ReadTextFile(path)
+	if err != nil && !errors.Is(err, parse.ErrEmptyFile) { // every setting is optional
 		return nil, config, api.Errorf(api.Usage, "read the config file: %v", err)
 	}
 	config, err = parseConfig(path, data)

@@ -31,6 +31,9 @@ func TestConfigFile(t *testing.T) {
 		}
 		return node.ReadConfig(file)
 	}
+	if _, err := read("\n"); err != nil {
+		t.Errorf("an empty file keeps the agent from starting: %v", err)
+	}
 	for text, wantText := range map[string]string{
 		" name: a\nlisten: 127.0.0.1:1\n":     "continues after the end of the document",
 		"name: a\n---\nlisten: 127.0.0.1:1\n": "second YAML document",

@@ -121,7 +121,8 @@ func (p *planner) targetOptions(d *Target, current api.BackupTarget) (api.Backup
 	}
 	// A key that vmctl generated would be printed once, into the log of an unattended run.
 	key, err := parse.ReadKeyFile(d.KeyFile)
-	if options.Key = strings.TrimRight(string(key), "\r\n"); d.KeyFile == "" || err == nil && options.Key == "" {
+	options.Key = string(key)
+	if d.KeyFile == "" || errors.Is(err, parse.ErrEmptyFile) {
 		err = errors.New("a new target needs a file with its encryption key")
 	}
 	if err != nil {

@@ -44,7 +44,7 @@ func applyFiles(c *cli.Context) error {
 		return err
 	}
 	desired, err := apply.Load(c.StringSlice("file"), func(path string) ([]byte, error) {
-		data, err := readSpecFile(c, path)
+		data, err := readInput(c, "the spec", path)
 		return extractSpec(data), err
 	})
 	if err != nil {

@@ -234,7 +234,7 @@ func (o awsOptions) loadProfile() (name string, credentials, config awsProfile, 
 	name = cmp.Or(requested, "default")
 	path := o.expandHome(cmp.Or(o.File, o.Getenv("AWS_SHARED_CREDENTIALS_FILE"), "~/.aws/credentials"))
 	all, err := readAWSProfiles(path, false)
-	if err != nil && (o.File != "" || !errors.Is(err, fs.ErrNotExist)) {
+	if err != nil && (o.File != "" || !holdsNothing(err)) {
 		return "", nil, nil, fmt.Errorf("read the credentials: %w", err)
 	}
 	if o.File != "" && o.Profile == "" && all[name] == nil {
@@ -247,7 +247,7 @@ func (o awsOptions) loadProfile() (name string, credentials, config awsProfile, 
 	}
 	configPath := o.expandHome(cmp.Or(o.Getenv("AWS_CONFIG_FILE"), "~/.aws/config"))
 	configs, err := readAWSProfiles(configPath, true)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) && o.File == "" {
+	if err != nil && !holdsNothing(err) && o.File == "" {
 		return "", nil, nil, fmt.Errorf("read the AWS config file: %w", err)
 	}
 	if all[name] == nil && (o.File != "" || requested != "" && configs[name] == nil) {
@@ -261,6 +261,11 @@ func (o awsOptions) loadProfile() (name string, credentials, config awsProfile, 
 			name, path, cmp.Or(strings.Join(known, ", "), "none"))
 	}
 	return name, all[name], configs[name], nil
+}
+
+// holdsNothing reports whether a file could not be read because it is missing or empty.
+func holdsNothing(err error) bool {
+	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, parse.ErrEmptyFile)
 }
 
 func readAWSProfiles(path string, isConfig bool) (map[string]awsProfile, error) {

@@ -89,9 +89,7 @@ func targetAdd(c *cli.Context) error {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return usageErrorf(c, "--key-file: %v", err)
 		}
-		if options.Key = strings.TrimRight(string(key), "\r\n"); err == nil && options.Key == "" {
-			return usageErrorf(c, "--key-file: %s is empty", file)
-		}
+		options.Key = string(key)
 	}
 	var limitErr error
 	if limitText == "" {

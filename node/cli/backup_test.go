@@ -20,7 +20,7 @@ func TestBucketNeedsAnAccessKey(t *testing.T) {
 		code int
 		say  string
 	}{
-		"": {2, "has no lines"}, "aws_access_key_id = A": {2, "has no lines"},
+		"": {2, "is empty"}, "aws_access_key_id = A": {2, "has no lines"},
 		"[default]\naws_access_key_id = A\naws_secret_access_key = B\n":           {5, "no agent answers"},
 		"export AWS_ACCESS_KEY_ID=A\r\nexport AWS_SECRET_ACCESS_KEY=\"B=+/\"\r\n": {5, "no agent answers"},
 	} {

@@ -117,7 +117,7 @@ func editDevices(c *cli.Context, devices []specs.Device) ([]specs.Device, error)
 	index := func(name string) int {
 		return slices.IndexFunc(devices, func(d specs.Device) bool { return d.Name == name && name != "" })
 	}
-	for name := range strings.FieldsSeq(strings.ReplaceAll(c.String("remove-device"), ",", " ")) {
+	for _, name := range commaList(c.String("remove-device")) {
 		switch i := index(name); {
 		case i < 0:
 			return nil, api.Errorf(api.NotFound, "--remove-device: the guest has no device %q", name)

@@ -11,6 +11,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/remote"
+	"vmctl/vm/parse"
 )
 
 func remoteCommand() *cli.Command {
@@ -83,10 +84,10 @@ func remoteAdd(c *cli.Context) error {
 func readToken(c *cli.Context) (string, error) {
 	if terminal := terminalFile(c.App.Reader); terminal != nil {
 		typed, err := promptSecrets(terminal, c.App.ErrWriter, "Token: ")
-		return strings.Join(typed, ""), err
+		return parse.Unwrap(strings.Join(typed, "")), err
 	}
-	text, err := readSpecFile(c, "-")
-	return string(text), err
+	text, err := readInput(c, "the token", "-")
+	return parse.Unwrap(string(text)), err
 }
 
 // groundsForTrust lets a person confirm only a site's first certificate, because a changed one deserves more than a keystroke.

@@ -6,7 +6,6 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"io"
 	"regexp"
 	"strings"
 
@@ -79,8 +78,8 @@ func cloudInitFields(c *cli.Context) (map[string]any, error) {
 	for flag, field := range map[string]string{"cloud-init": "user_data", "network-config": "network_config"} {
 		if file := c.String(flag); file != "" {
 			data, err := parse.ReadTextFile(file)
-			if err == nil && strings.TrimSpace(string(data)) == "" {
-				err = fmt.Errorf("%s is empty; --%s '' removes the setting", file, flag)
+			if errors.Is(err, parse.ErrEmptyFile) {
+				err = fmt.Errorf("%w; --%s '' removes the setting", err, flag)
 			}
 			if err != nil {
 				return nil, api.Errorf(api.Usage, "--%s: %v", flag, err)
@@ -138,20 +137,4 @@ func toOpenSSHKey(encoded []byte) []byte {
 		return encoded
 	}
 	return ssh.MarshalAuthorizedKey(key)
-}
-
-// readPassword reads a password. On a terminal it prompts twice without echo; otherwise it
-// reads one line.
-func readPassword(in io.Reader, out io.Writer) (string, error) {
-	if terminal := terminalFile(in); terminal != nil {
-		return promptPassword(terminal, out)
-	}
-
-	input := scanLines(in)
-	input.Scan()
-	line := strings.TrimRight(input.Text(), "\r")
-	if line == "" {
-		return "", errors.Join(errors.New("no password on standard input"), input.Err())
-	}
-	return line, checkTypable(line)
 }

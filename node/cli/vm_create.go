@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"io"
 	"regexp"
 	"slices"
 	"text/tabwriter"
@@ -90,7 +89,7 @@ func requestedSpec(c *cli.Context) ([]byte, error) {
 			return nil, usageErrorf(c, "give --%s or -f FILE, not both: set it in the file", name)
 		}
 	}
-	data, err := readSpecFile(c, c.String("file"))
+	data, err := readInput(c, "the spec", c.String("file"))
 	return extractSpec(data), err
 }
 
@@ -118,36 +117,6 @@ func extractSpec(data []byte) []byte {
 		return data
 	}
 	return spec
-}
-
-// readSpecFile reads a spec file, or standard input if file is "-". On cancellation it abandons a
-// blocked read, which then ends with the process.
-func readSpecFile(c *cli.Context, file string) ([]byte, error) {
-	type result struct {
-		data []byte
-		err  error
-	}
-	read := make(chan result, 1)
-	go func() {
-		data, err := readFileOrStdin(c.App.Reader, file)
-		read <- result{data, err}
-	}()
-	select {
-	case r := <-read:
-		if r.err != nil {
-			return nil, api.Errorf(api.Usage, "read the spec: %v", r.err)
-		}
-		return r.data, nil
-	case <-c.Context.Done():
-		return nil, c.Context.Err()
-	}
-}
-
-func readFileOrStdin(stdin io.Reader, file string) ([]byte, error) {
-	if file == "-" {
-		return parse.ReadText(stdin, "it")
-	}
-	return parse.ReadTextFile(file)
 }
 
 func vmSetCommand() *cli.Command {

@@ -49,7 +49,7 @@ func addPlatformFields(c *cli.Context, fields map[string]any) {
 		}
 	}
 	if c.IsSet("boot") {
-		fields["boot"] = strings.Fields(strings.ReplaceAll(c.String("boot"), ",", " "))
+		fields["boot"] = commaList(c.String("boot"))
 	}
 	if !c.IsSet("cdrom") {
 		return

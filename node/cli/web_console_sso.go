@@ -117,23 +117,13 @@ func splitRoleMappings(values []string) (mappings []string) {
 }
 
 // readSSOFile returns the text of the file that a flag names. An empty name removes the setting.
-func readSSOFile(c *cli.Context, flag string) (text string, err error) {
-	var data []byte
-	switch name := c.String(flag); name {
-	case "":
+func readSSOFile(c *cli.Context, flag string) (string, error) {
+	if c.String(flag) == "" {
 		return "", nil
-	case "-":
-		data, err = parse.ReadText(c.App.Reader, "standard input")
-	default:
-		data, err = parse.ReadTextFile(name)
 	}
-	if err != nil {
-		return "", usageErrorf(c, "--%s: %v", flag, err)
-	}
-	if text = strings.TrimSpace(string(data)); text == "" {
-		return "", usageErrorf(c, "--%s: the file is empty", flag)
-	}
-	return text, nil
+
+	data, err := readInput(c, "--"+flag, c.String(flag))
+	return parse.Trim(string(data)), err
 }
 
 func printSSO(w *tabwriter.Writer, s api.SSO) {

@@ -81,14 +81,11 @@ func enrolTOTP(c *cli.Context, input *bufio.Scanner, user string) (*api.TOTPChan
 }
 
 func readAnswer(input *bufio.Scanner, what string) (string, error) {
-	if !input.Scan() {
-		return "", api.Errorf(api.Usage, "read %s: standard input has no line for it, so nothing was changed", what)
+	line, err := readLine(input)
+	if err != nil {
+		return "", api.Errorf(api.Usage, "read %s: %v, so nothing was changed", what, err)
 	}
-
-	if err := checkTypable(input.Text()); err != nil {
-		return "", api.Errorf(api.Usage, "read %s: %v", what, err)
-	}
-	return input.Text(), nil
+	return line, nil
 }
 
 // drawQRCode prints two rows of modules in each line, black on white whatever the terminal's theme.

@@ -1,7 +1,6 @@
 package events
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -9,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/url"
-	"os"
 	"path/filepath"
 	"time"
 
@@ -142,22 +140,9 @@ func readSecret(path string) ([]byte, error) {
 		return nil, nil
 	}
 
-	info, err := os.Stat(path)
-	switch {
-	case err != nil:
-		return nil, fmt.Errorf("read secret_file: %w", err)
-	case !info.Mode().IsRegular():
-		return nil, fmt.Errorf("read secret_file: %s is not a regular file", path)
-	case info.Mode().Perm()&0o077 != 0:
-		return nil, fmt.Errorf("read secret_file: other users may read it; run: chmod 600 %s", path)
-	}
-
-	secret, err := parse.ReadKeyFile(path)
+	secret, err := parse.ReadSecretFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("read secret_file: %w", err)
-	}
-	if secret = bytes.TrimRight(secret, "\r\n"); len(secret) == 0 {
-		return nil, fmt.Errorf("read secret_file: %s is empty", path)
 	}
 	return secret, nil
 }

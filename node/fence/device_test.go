@@ -100,7 +100,7 @@ func TestReadSecret(t *testing.T) {
 		mode os.FileMode
 		says string
 	}{
-		"good": {"pw\n", 0o600, ""}, "dos": {"pw\r\n", 0o400, ""}, "shared": {"pw", 0o640, "chmod 600"}, "empty": {"\n", 0o600, "no value"},
+		"good": {"pw\n", 0o600, ""}, "dos": {"pw\r\n", 0o400, ""}, "shared": {"pw", 0o640, "chmod 600"}, "empty": {"\n", 0o600, "is empty"},
 		"lines": {"pw\naction=on", 0o600, "one line"}, "spaces": {" pw", 0o600, "spaces"}, "long": {strings.Repeat("x", 5000), 0o600, "4096"},
 		"quoted": {`"pw"`, 0o600, "quotation"}, "binary": {"pw\xff", 0o600, "text"},
 	} {

@@ -4,12 +4,9 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"io"
 	"net/url"
-	"os"
 	"slices"
 	"strings"
-	"syscall"
 	"unicode/utf8"
 
 	"vmctl/vm/parse"
@@ -20,31 +17,12 @@ const maxSecretSize = 4096 // in bytes
 // readSecret reads a secret from path, which must be a regular file with a single line that only
 // its owner can access.
 func readSecret(path string) (string, error) {
-	// O_NONBLOCK keeps the open, and with it the fence operation, from hanging if path is a FIFO.
-	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	data, err := parse.ReadSecretFile(path)
 	if err != nil {
 		return "", fmt.Errorf("read a secret: %w", err)
 	}
-	defer file.Close()
-	info, err := file.Stat()
-	if err != nil {
-		return "", fmt.Errorf("read a secret: %w", err)
-	}
-	if !info.Mode().IsRegular() {
-		return "", fmt.Errorf("read a secret: %s is not a regular file", path)
-	}
-	if info.Mode().Perm()&0o077 != 0 {
-		return "", fmt.Errorf("read a secret: other users may read %s; run: chmod 600 %s", path, path)
-	}
-	data, err := io.ReadAll(io.LimitReader(file, maxSecretSize+1))
-	if err != nil {
-		return "", fmt.Errorf("read a secret: %w", err)
-	}
-	text, err := parse.NormalizeText(data)
-	if err != nil {
-		return "", fmt.Errorf("read a secret: %s: %w", path, err)
-	}
-	secret := strings.TrimSuffix(string(text), "\n")
+
+	secret := string(data)
 	if err := checkOptionValue(secret); err != nil {
 		return "", fmt.Errorf("read a secret: %s: %w", path, err)
 	}

@@ -9,6 +9,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"syscall"
 
 	"golang.org/x/text/encoding"
 	"golang.org/x/text/encoding/htmlindex"
@@ -19,12 +20,35 @@ import (
 // MaxFileSize limits the size of a user-written file, because the path may name an endless device.
 const MaxFileSize = 1 << 20
 
+// ErrEmptyFile means that a file has only blanks. It is no value, because a failed script or a full disk leaves such a file.
+var ErrEmptyFile = errors.New("is empty")
+
 // ReadTextFile reads a user-written file of at most MaxFileSize bytes and normalizes it with
-// NormalizeText.
+// NormalizeText. Like every reader in this file, it fails with ErrEmptyFile.
 func ReadTextFile(path string) ([]byte, error) { return readFile(path, NormalizeText) }
 
-// ReadKeyFile is like ReadTextFile for an encryption key, which may also consist of random bytes.
+// ReadKeyFile is like ReadTextFile for an encryption key, which may also consist of random bytes. It drops the final line ends.
 func ReadKeyFile(path string) ([]byte, error) { return readFile(path, decodeKey) }
+
+// ReadSecretFile is like ReadKeyFile for a secret that the agent reads unattended, from a regular file that only its owner can access.
+func ReadSecretFile(path string) ([]byte, error) {
+	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0) // a FIFO would block the open
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+
+	info, err := file.Stat()
+	switch {
+	case err != nil:
+		return nil, err
+	case !info.Mode().IsRegular():
+		return nil, fmt.Errorf("%s is not a regular file", path)
+	case info.Mode().Perm()&0o077 != 0:
+		return nil, fmt.Errorf("other users may read %s; run: chmod 600 %s", path, path)
+	}
+	return read(file, path, decodeKey)
+}
 
 // ReadText is like ReadTextFile for an open reader. displayName is used in error messages.
 func ReadText(in io.Reader, displayName string) ([]byte, error) {
@@ -53,6 +77,9 @@ func read(in io.Reader, displayName string, convert func([]byte) ([]byte, error)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", displayName, err)
 	}
+	if Trim(string(text)) == "" {
+		return nil, fmt.Errorf("%s %w", displayName, ErrEmptyFile)
+	}
 	return text, nil
 }
 
@@ -72,9 +99,9 @@ func decodeMarked(data []byte) ([]byte, error) { return decode(data, encoding.No
 func decodeKey(data []byte) ([]byte, error) {
 	text, err := decodeMarked(data)
 	if err != nil {
-		return withLF(data), nil
+		text = withLF(data)
 	}
-	return text, nil
+	return bytes.TrimRight(text, "\r\n"), nil
 }
 
 func withLF(text []byte) []byte { return bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")) }

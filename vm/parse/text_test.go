@@ -71,8 +71,8 @@ func TestKeyFileMayBeBinary(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "key")
 	for saved, want := range map[string]string{
 		"\x9c\x00\xf1k":                               "\x9c\x00\xf1k",
-		"\xff\xfe\x00\xd8k\r\n":                       "\xff\xfe\x00\xd8k\n",
-		inUTF16(binary.LittleEndian, "\ufeffkey\r\n"): "key\n",
+		"\xff\xfe\x00\xd8k\r\n":                       "\xff\xfe\x00\xd8k",
+		inUTF16(binary.LittleEndian, "\ufeffkey\r\n"): "key",
 	} {
 		if err := os.WriteFile(path, []byte(saved), 0o600); err != nil {
 			t.Fatal(err)
