@@ -49,7 +49,8 @@ func (c *LeaseCore) updateGated(g *guest) {
 func (c *LeaseCore) reportUngated(g *guest, stored bool) {
 	h := &g.hold
 	h.ungated = !g.rec.Gated && (h.ungated || stored || g.rec.Bound == FencingTiebreakerID)
-	if h.awaitOpen && (h.ungated || c.mutant.has(mutantOpenAtOnce)) {
+	hasLease := c.deadline(g) > c.now // otherwise an ordinary failover may have rolled back what the gate holds
+	if h.awaitOpen && ((h.ungated && hasLease) || c.mutant.has(mutantOpenAtOnce)) {
 		h.awaitOpen = false
 		c.emit(OutputMayOpen{Guest: g.rec.Guest, Epoch: g.rec.Epoch, Request: h.openRequest})
 	}

@@ -339,3 +339,20 @@ func TestNewOwnerNamesTheFalseAlarm(t *testing.T) {
 		t.Errorf("the new owner says: %q", got)
 	}
 }
+
+// After an ordinary failover, the gate of the frozen copy still holds output that its successor has rolled back.
+func TestGateStaysClosedWithoutALease(t *testing.T) {
+	b := newHarness(t, ModeWitness)
+	b.addGatedGuest()
+	b.restart(nodeA)
+	b.run(second)
+	b.partition(nodeA, nodeB)
+	b.partition(nodeA, witness1)
+	b.run(10 * second)
+
+	b.feed(nodeA, OutputGated{Guest: "web", Epoch: 1, Request: 1})
+	answer, _ := last[OutputMayOpen](b, nodeA)
+	if answer.Request != 0 {
+		t.Errorf("the gate may open\n%s", b.log.String())
+	}
+}

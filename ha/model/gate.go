@@ -6,7 +6,7 @@ import (
 	"vmctl/ha"
 )
 
-// This file models fast failover: the gate of an ft guest, and voters of a release that does not know it.
+// This file models fast failover: the gate of an ft guest.
 
 // isMute reports whether the copy on host i was replaced in a fast failover and cannot be heard. Only such a copy may
 // execute beside its successor.
