@@ -53,6 +53,10 @@ func (s *Secondary) discardUnneededCopy() {
 	if !s.isCopyUnneeded() {
 		return
 	}
+	if err := s.noteStoppedTakeover(); err != nil {
+		s.guest.Log.Warn("cannot record that the guest's new owner has all of its data; will retry", "error", err)
+		return
+	}
 	now := s.guest.State()
 	if now.StandbyStatus().State == model.StandbyReady || now.StandbyStatus().State == model.StandbyStarting {
 		return // Standby.maintain has to stop the standby first

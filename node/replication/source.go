@@ -55,6 +55,10 @@ func (s *Secondary) reuseLeftDisks(ctx context.Context, request records.OpenRepl
 // convertLeftDisks turns the disks into a replica of their own sizes, for an owner that is in sync with them but names no
 // switchover. It is about to change a stopped guest's disks, or has taken the guest back. The caller must hold s.replicaMu.
 func (s *Secondary) convertLeftDisks(ctx context.Context, request records.OpenReplicaRequest) error {
+	if err := s.noteStoppedTakeover(); err != nil { // such disks count as left too
+		return err
+	}
+
 	now := s.guest.State()
 	local, isInSync := now.LocalState(), request.Grow || request.InSync && request.From == nil
 	if !isInSync || !hasLeftDisks(&now) || !s.areLeftDisksSuperseded(local, request) {
