@@ -102,6 +102,8 @@ func (rd *RemovedDisks) ForgetDiskFile(diskName string, file vm.DiskFile) error 
 // KeepRemovedDisks keeps the files of all disks whose removal was interrupted. The caller must hold
 // the step lock, because a disk that is being added is not in the spec either.
 func (rd *RemovedDisks) KeepRemovedDisks(ctx context.Context) error {
+	rd.guest.DisposeOfRemovedTPM(rd.journal)
+
 	files, err := rd.filesOfRemovedDisks()
 	for name, file := range files {
 		var failed error

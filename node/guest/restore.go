@@ -118,6 +118,7 @@ func (sr *SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 		sr.journal.Record(events.Warning, "guest-changed", g.Name(), text)
 	}
 	if err == nil {
+		g.DisposeOfRemovedTPM(sr.journal)
 		err = g.UpdateLocalState(func(p *records.LocalState) {
 			restore.SwitchToRestoredDisks(p)
 			p.Epoch, p.From, p.SwitchedOver, p.PostCopy, p.ReplicatedSizes = epoch, nil, nil, nil, nil

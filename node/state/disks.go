@@ -346,9 +346,14 @@ func (g *Guest) LinkDiskFile(label string, file vm.DiskFile) (string, error) {
 func (g *Guest) pathToKeep(label string, file vm.DiskFile) (path string, err error) {
 	dir := filepath.Dir(file.Path)
 	if dir == g.Layout.DisksDir() {
-		stateDir := filepath.Dir(filepath.Dir(g.Layout.State))
-		dir = filepath.Join(stateDir, "removed")
-		err = errors.Join(os.MkdirAll(dir, 0o700), disk.SyncDirectory(stateDir))
+		return g.pathInRemovedDir(label, file.Format)
 	}
-	return vm.UnusedDiskPath(dir, g.Name()+"-"+label, file.Format), err
+	return vm.UnusedDiskPath(dir, g.Name()+"-"+label, file.Format), nil
+}
+
+func (g *Guest) pathInRemovedDir(label, extension string) (string, error) {
+	stateDir := filepath.Dir(filepath.Dir(g.Layout.State))
+	dir := filepath.Join(stateDir, "removed")
+	err := errors.Join(os.MkdirAll(dir, 0o700), disk.SyncDirectory(stateDir))
+	return vm.UnusedDiskPath(dir, g.Name()+"-"+label, extension), err
 }
