@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/operation"
 	"vmctl/node/service"
 	"vmctl/node/state"
 	"vmctl/node/task"
@@ -29,7 +31,38 @@ func (s *Verifier) Verify(ctx context.Context, guestName string, progress func(a
 	if err != nil {
 		return api.ReplicaVerification{}, err
 	}
-	return g.Primary.VerifyReplica(ctx, progress, false)
+
+	machine := g.State().Machine()
+	result, err := g.Primary.VerifyReplica(ctx, progress, false)
+	if err == nil || !g.HasConfiguredProtection() {
+		return result, err
+	}
+	return result, cmp.Or(whyInterrupted(ctx, g, machine), err)
+}
+
+// exitNoticeTime is how much sooner than the agent a verification may notice that QEMU has exited.
+const exitNoticeTime = time.Second
+
+// whyInterrupted explains a failed verification that began under machine, which may be nil. It returns nil if that QEMU still runs.
+func whyInterrupted(ctx context.Context, g *guest.Guest, machine *state.Machine) error {
+	hasExited := func(now *state.State) bool { return machine == nil || now.Machine() != machine }
+	ctx, cancel := context.WithTimeout(ctx, exitNoticeTime)
+	defer cancel()
+	if g.Await(ctx, hasExited) != nil {
+		return nil
+	}
+
+	name := g.Name()
+	isRebooting := g.OwnedOperations().Has(operation.OfKind(operation.Reboot))
+	switch {
+	case !g.IsOwner():
+		return api.Errorf(api.Conflict, "verify the replica of %s: the guest has moved to node %s", name, g.OwnerName()).
+			WithHint("Try again after `vmctl vm wait %s --state synced`.", name)
+	case g.ShouldRun() || isRebooting:
+		return api.Errorf(api.Conflict, "verify the replica of %s: the guest is starting or rebooting", name).
+			WithHint("Try again after `vmctl vm wait %s --state synced`.", name)
+	}
+	return api.Errorf(api.Conflict, "verify the replica of %s: the guest is stopped", name).WithHint("Start it with `vmctl vm start %s`.", name)
 }
 
 // Each replica is verified automatically once per verifyInterval. Due replicas are looked for every
