@@ -44,7 +44,7 @@ type Primary struct {
 func NewPrimary(host *Service, guest *state.Guest) *Primary {
 	pauseMu := new(task.Mutex) // serializes captures, hotplugs, holds and the start of replication
 
-	pacer := MigrationThrottler{guest: guest}
+	pacer := MigrationThrottler{guest: guest, host: host}
 	partner := &partnerClient{guest: guest, host: host}
 	images := &localImages{guest: guest, host: host}
 	output := &OutputBuffer{guest: guest, host: host, flushes: newFlushRule()}

@@ -3,6 +3,7 @@ package replication
 import (
 	"context"
 	"errors"
+	"time"
 
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
@@ -77,6 +78,7 @@ func (r roundsReplica) MarkInSync(context.Context) error {
 // MigrationThrottler controls how fast a guest's disks and memory are copied to the partner.
 type MigrationThrottler struct {
 	guest *state.Guest
+	host  *Service
 }
 
 func (p MigrationThrottler) current() checkpoint.MigrationThrottle {
@@ -92,10 +94,11 @@ func (p MigrationThrottler) UpdateThrottle(change func(*checkpoint.MigrationThro
 	p.guest.UpdateMigrationThrottle(change)
 }
 
-// diskRate returns the lower of the guest's resync rate and its migration bandwidth, or 0 for no
-// limit.
+// diskRate is called for each batch of a resync. It returns the lowest of the guest's resync rate, its migration bandwidth and what
+// guests of a higher priority leave it, or 0 for no limit.
 func (p MigrationThrottler) diskRate() int64 {
-	return lowerLimit(int64(p.guest.Spec().Protection.ResyncRate), p.current().Rate)
+	configured := lowerLimit(int64(p.guest.Spec().Protection.ResyncRate), p.current().Rate)
+	return lowerLimit(configured, p.host.resyncs.limitOfBatch(p.guest.State(), time.Now()))
 }
 
 // lowerLimit returns the lower of two limits, of which 0 means none.

@@ -91,6 +91,7 @@ type Service struct {
 	compatLoader  *compatLoader
 	bandwidth     *replica.BandwidthArbiter        // shares the network among guests
 	pauses        *checkpoint.GuestPauseSerializer // staggers the guests' pauses
+	resyncs       resyncOrder
 }
 
 // NewService returns the Service of a node.
