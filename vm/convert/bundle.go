@@ -50,6 +50,8 @@ type ImportSource struct {
 	DiskDir string
 	// GuestDisks lists the disks of this host's guests, which the source may not name.
 	GuestDisks []string
+	// HyperVSettings names the file of a Hyper-V export that has the guest's settings, in a format that is not documented.
+	HyperVSettings string
 
 	dir          string // directory of the VM description (.ovf, .vmx, ...); empty for an archive
 	members      map[string]member
@@ -181,6 +183,8 @@ func (s *ImportSource) findDescription() error {
 		kind := strings.ToLower(path.Ext(name))
 		switch {
 		case isAppleDouble(name):
+		case kind == ".vmcx":
+			s.HyperVSettings = name
 		case slices.Contains(descriptionExtensions, kind):
 			found[kind] = append(found[kind], name)
 		case slices.Contains([]string{".vmdk", ".vhd", ".vhdx", ".vdi", ".qcow2", ".img", ".raw"}, kind):

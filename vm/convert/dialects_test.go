@@ -179,7 +179,7 @@ func TestVirtualBoxSnapshots(t *testing.T) {
 		<HardDisk uuid="2" location="branch"/><HardDisk uuid="3" location="current"/></HardDisk></HardDisk></HardDisks></MediaRegistry>
 		<Snapshot>`+hardware(64, "0")+`</Snapshot>`+hardware(128, "3")+`</Machine></VirtualBox>`)
 	if len(g.Disks) != 1 || !slices.Equal(g.Disks[0].BackingChain(), []string{"current", "first", "base"}) ||
-		g.Memory != 128<<20 || !slices.Equal(g.OmittedFeatures, []string{omittedSnapshots, omittedMemory}) {
+		g.Memory != 128<<20 || !slices.Equal(g.OmittedFeatures, []string{omittedMemory, omittedSnapshots}) {
 		t.Errorf("got %+v", g)
 	}
 }

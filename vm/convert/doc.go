@@ -5,7 +5,8 @@
 //
 // ParseVMDescription turns an OVF, VMX, VirtualBox, libvirt or Proxmox VE description into a
 // SourceGuest. The parsers open no files and know nothing about this host. Invariants:
-//   - Features that cannot be imported are listed in SourceGuest.OmittedFeatures for the user.
+//   - Each format becomes a tree of settings, which records what the format's reader takes. The rest is
+//     listed in SourceGuest.OmittedFeatures or OtherSettings, unless knownSettings has a reason not to.
 //   - Parsing uses memory linear in the size of the description, which is limited.
 //
 // # Source files

@@ -1,7 +1,6 @@
 package convert
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -15,6 +14,7 @@ import (
 	"golang.org/x/text/unicode/norm"
 
 	"vmctl/vm/parse"
+	"vmctl/vm/specs"
 )
 
 // errBadDescription means that a VM description cannot be used.
@@ -47,6 +47,13 @@ type SourceGuest struct {
 	RTCUsesUTC bool
 	IsTemplate bool
 	Board      Board
+
+	Description string
+	Tags        []string
+	IsLocked    bool // it is protected from removal
+	HasTablet   bool
+	MaxCPUs     int     // 0 unless CPUs can be added
+	CPULimit    float64 // in CPUs of the host; 0 if there is none
 	// OtherSettings names the settings that vmctl neither imports nor has a phrase for.
 	OtherSettings []string
 }
@@ -67,12 +74,35 @@ const maxDevices = 256
 
 var errTooManyDevices = fmt.Errorf("%w: it has more than %d disks or NICs", errBadDescription, maxDevices)
 
-// Texts for features that are not imported (SourceGuest.OmittedFeatures), shared by several parsers.
+// Phrases for SourceGuest.OmittedFeatures that several formats share.
 const (
 	omittedSnapshots       = "its snapshots (the current state is imported)"
 	omittedOldTPM          = "a TPM 1.2 and the secrets sealed with it"
 	omittedProxmoxFirewall = "firewall rules (put the guest's .fw file beside its .conf file)"
 	omittedMemory          = "its saved memory (it boots as after a power cut)"
+	omittedMTU             = "a NIC's MTU (set it on the bridge and in the guest)"
+	omittedBalloon         = "its memory balloon (it has all its memory here)"
+	omittedSockets         = "its CPU topology (it has one socket here)"
+	omittedProperties      = "settings for its first start (vApp properties)"
+	omittedLimits          = "a limit or reservation of CPU or memory"
+	omittedCDROM           = "a CD-ROM drive"
+	omittedFloppy          = "a floppy drive"
+	omittedUSB             = "a USB controller"
+	omittedSound           = "a sound card"
+	omittedParallel        = "a parallel port"
+	omittedWatchdog        = "a watchdog"
+	omittedHostDevice      = "a passed-through host device"
+	omittedSharedDirectory = "a shared host directory"
+	omittedSharedMemory    = "shared memory"
+	omittedReadOnly        = "a disk's read-only flag"
+	omittedNonPersistent   = "a disk's non-persistent mode"
+	omittedDiskLimit       = "a disk I/O limit"
+	omittedNICLimit        = "a NIC bandwidth limit"
+	omittedCPUModel        = "its CPU model"
+	omittedNesting         = "nested virtualization"
+	omitted3D              = "3D acceleration"
+	omittedSMBIOS          = "its SMBIOS strings"
+	omittedQEMUArguments   = "its own QEMU arguments"
 )
 
 // Values of SourceGuest.Firmware.
@@ -87,6 +117,8 @@ type Disk struct {
 	Size int64  // declared size in bytes; 0 if unspecified
 	Bus  string // ide, sata, scsi, virtio or nvme; empty if unspecified
 	Slot string // where it was attached, such as scsi0 or vda
+	// Serial is the serial number that the guest saw; empty if unspecified.
+	Serial string
 	// Format is "raw" if the description says so. The format of such a file is not probed, because
 	// its guest may have written data that looks like another format's header.
 	Format string
@@ -151,9 +183,43 @@ const (
 // IsUnplugged reports whether the NIC's link was down.
 func (n NIC) IsUnplugged() bool { return n.Isolated && n.Network == unpluggedNetwork }
 
-// unplugged returns a disconnected copy of the NIC.
-func (n NIC) unplugged() NIC {
-	return NIC{MAC: n.MAC, Model: n.Model, Slot: n.Slot, HasFirewall: n.HasFirewall, Network: unpluggedNetwork, Isolated: true}
+// addNIC adds a NIC, which loses its network if its link was down.
+func (g *SourceGuest) addNIC(nic NIC, isDown bool) {
+	if isDown && nic.Network != "" {
+		g.OmittedFeatures = append(g.OmittedFeatures, fmt.Sprintf("the network %.80q of NIC %d, which was disconnected", nic.Segment(), len(g.NICs)+1))
+	}
+	if isDown {
+		nic = NIC{MAC: nic.MAC, Model: nic.Model, Slot: nic.Slot, HasFirewall: nic.HasFirewall, Network: unpluggedNetwork, Isolated: true}
+	}
+	g.NICs = append(g.NICs, nic)
+}
+
+// addSerialPort accounts for a serial port. Every guest has COM1 for its console. A description may not hand the guest a device of
+// this host, such as hostDevice, so that is left to the user.
+func (g *SourceGuest) addSerialPort(port *setting, isConsole bool, hostDevice string) {
+	switch {
+	case hostDevice != "":
+		g.omit(port, fmt.Sprintf("the host's serial port %.80q (see `vmctl device add --help`)", hostDevice))
+	case !isConsole:
+		g.omit(port, "a serial port")
+	default:
+		port.dismiss()
+	}
+}
+
+// dismissIfOneSocket accounts for a topology that stays as it is.
+func (g *SourceGuest) dismissIfOneSocket(coresPerSocket *setting) {
+	if parseCount(coresPerSocket.peek("")) == g.CPUs {
+		coresPerSocket.dismiss()
+	}
+}
+
+// visibleSerial returns as much of a disk's serial number as QEMU shows on a bus.
+func visibleSerial(serial, bus string) string {
+	if bus == "scsi" {
+		return serial
+	}
+	return serial[:min(len(serial), specs.MaxDiskSerial)]
 }
 
 // ParseVMDescription parses the description of a single guest. The extension of the filename selects
@@ -168,7 +234,41 @@ func ParseVAppGuest(filename string, data []byte, nameOrID string) (g SourceGues
 		return g, fmt.Errorf("%w: it has more than %d MiB", errBadDescription, maxDescriptionSize>>20)
 	}
 
-	g, err = parseDescription(filename, data, nameOrID)
+	root, err := parseSettings(filename, data)
+	if err != nil {
+		return g, fmt.Errorf("%w: %w", errBadDescription, err)
+	}
+	return readGuest(root, nameOrID)
+}
+
+// parseSettings turns a description of any format into a tree, whose root names the format.
+func parseSettings(filename string, data []byte) (*setting, error) {
+	switch strings.ToLower(path.Ext(filename)) {
+	case ".vmx":
+		return parseVMX(data)
+	case ".conf":
+		return parseProxmox(data)
+	}
+	return parseXML(data)
+}
+
+// readGuest has the format's reader take what it can, and lists the rest.
+func readGuest(root *setting, nameOrID string) (g SourceGuest, err error) {
+	switch {
+	case root.hasKeys && root.name == vmxRoot:
+		g, err = readVMX(root)
+	case root.hasKeys:
+		g, err = readProxmox(root)
+	case root.name == "Envelope":
+		g, err = readOVF(root, nameOrID)
+	case root.name == "domain":
+		g, err = readLibvirt(root)
+	case root.name == "VirtualBox":
+		g, err = readVBox(root)
+	default:
+		err = fmt.Errorf("%w: it begins with <%.40s>; expected Envelope (OVF), domain (libvirt) or VirtualBox", errBadDescription, root.name)
+	}
+
 	switch {
 	case err != nil:
 		return g, err
@@ -177,6 +277,8 @@ func ParseVAppGuest(filename string, data []byte, nameOrID string) (g SourceGues
 	case nameOrID != "" && g.DescriptionFormat != "OVF" && nameOrID != g.Name:
 		return g, fmt.Errorf("%w: it has no guest %.80q, only %.80q: %w", errBadDescription, nameOrID, g.Name, ErrSelectGuest)
 	}
+
+	g.listRest(root)
 	g.mergeBuses()
 	if g.OmittedFeatures = collapseDuplicates(g.OmittedFeatures); len(g.OmittedFeatures) > maxListed {
 		g.OmittedFeatures = append(g.OmittedFeatures[:maxListed:maxListed], fmt.Sprintf("%d more", len(g.OmittedFeatures)-maxListed))
@@ -195,20 +297,6 @@ func ParseVAppGuest(filename string, data []byte, nameOrID string) (g SourceGues
 		}
 	}
 	return g, nil
-}
-
-func parseDescription(filename string, data []byte, nameOrID string) (SourceGuest, error) {
-	switch strings.ToLower(path.Ext(filename)) {
-	case ".vmx":
-		return parseVMX(data)
-	case ".conf":
-		text, err := parse.NormalizeText(data)
-		if err != nil {
-			return SourceGuest{}, fmt.Errorf("%w: %w", errBadDescription, err)
-		}
-		return parseProxmox(text)
-	}
-	return parseXML(data, nameOrID)
 }
 
 // CanUseVirtioDisk reports whether the guest probably has the virtio driver that it needs if the
@@ -378,16 +466,6 @@ func (g *SourceGuest) bootFrom(slots ...string) {
 	}
 }
 
-// naturalSortedKeys returns the keys in natural order, so that scsi0:10 comes after scsi0:2.
-func naturalSortedKeys(values map[string]string) (keys []string) {
-	sortKeys := make(map[string]string, len(values))
-	for key := range values {
-		keys, sortKeys[key] = append(keys, key), naturalSortKey(key)
-	}
-	slices.SortFunc(keys, func(a, b string) int { return cmp.Compare(sortKeys[a], sortKeys[b]) })
-	return keys
-}
-
 // naturalSortKey prefixes each number in key with its length, so that longer numbers sort later.
 func naturalSortKey(key string) string {
 	var out []byte
@@ -404,4 +482,35 @@ func naturalSortKey(key string) string {
 		out, i = append(out, key[i:end]...), end
 	}
 	return string(out)
+}
+
+func firstNonEmpty(list ...string) string {
+	for _, value := range list {
+		if value = strings.TrimSpace(value); value != "" {
+			return value
+		}
+	}
+	return ""
+}
+
+// parseCount parses a non-negative integer. It returns 0 if text is empty or invalid.
+func parseCount(text string) int {
+	n, err := parse.Integer(text)
+	if err != nil || n < 0 {
+		return 0
+	}
+	return int(n)
+}
+
+// parseFirmware maps the firmware names of all formats (efi, uefi, EFI64, ovmf, bios, seabios) to
+// UEFI or BIOS. It returns "" for empty text.
+func parseFirmware(text string) string {
+	text = strings.ToLower(strings.TrimSpace(text))
+	switch {
+	case text == "":
+		return ""
+	case strings.Contains(text, "efi"), text == "ovmf":
+		return UEFI
+	}
+	return BIOS
 }

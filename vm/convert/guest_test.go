@@ -21,12 +21,12 @@ func TestParse(t *testing.T) {
 			DescriptionFormat: "OVF", Name: "Web Server (prod)", CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "debian11_64Guest",
 			Disks:           []Disk{{File: "web-disk1.vmdk", Size: 8 * gib, Bus: "scsi", Slot: "scsi0:0"}, {Size: gib, Bus: "sata", Slot: "sata0:1"}},
 			NICs:            []NIC{{MAC: "00:50:56:9a:12:34", Network: "VM Network", Model: "vmxnet3"}},
-			OmittedFeatures: []string{"settings for its first start (vApp properties)", cd, floppy},
+			OmittedFeatures: []string{cd, floppy, "settings for its first start (vApp properties)"},
 		},
 		"virtualbox.ovf": {
 			DescriptionFormat: "OVF", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 1, Memory: gib, Firmware: BIOS, OS: "Debian_64",
 			Disks:           []Disk{{File: "web-disk001.vmdk", Size: 8 * gib, Bus: "sata", Slot: "sata0:0"}},
-			NICs:            []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "NAT", IsNAT: true, Model: "e1000"}},
+			NICs:            []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "NAT", IsNAT: true, Model: "82540em"}},
 			OmittedFeatures: []string{"a USB controller", cd, "a sound card"},
 		},
 		"virt-v2v.ovf": {
@@ -50,8 +50,8 @@ func TestParse(t *testing.T) {
 			CPUs: 2, Memory: 2 * gib, Firmware: UEFI, OS: "Debian_64",
 			Disks:           []Disk{{File: "web.vdi", Bus: "sata", Slot: "sata0:0"}},
 			NICs:            []NIC{{MAC: "08:00:27:8d:5b:0f", Network: "eth0", Model: "82540em"}},
-			OmittedFeatures: []string{"shared folders", cd},
-			Board:           Board{TPM: true},
+			OmittedFeatures: []string{cd, "a shared host directory"},
+			Board:           Board{TPM: true, Variables: Disk{File: "web.nvram", Format: "raw"}},
 		},
 		"libvirt.xml": {
 			DescriptionFormat: "libvirt", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90",
@@ -60,7 +60,6 @@ func TestParse(t *testing.T) {
 			NICs:            []NIC{{MAC: "52:54:00:ab:cd:ef", Network: "br0", Trunk: "all", Model: "virtio"}},
 			OmittedFeatures: []string{cd},
 			Board:           Board{TPM: true, TPMState: Disk{File: "/var/lib/libvirt/swtpm/5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90/tpm2/tpm2-00.permall", Format: "raw"}},
-			OtherSettings:   []string{"os/boot"},
 		},
 		"100.conf": {
 			DescriptionFormat: "Proxmox VE", Name: "web", UUID: "5f1d4a2c-7a53-4a1f-9a3e-0c2e6d1f8b90", CPUs: 4, Memory: 2 * gib, Firmware: UEFI, OS: "l26",
@@ -73,7 +72,8 @@ func TestParse(t *testing.T) {
 				{MAC: "bc:24:11:12:34:56", Network: "vmbr0", Trunk: "all", Model: "virtio", Slot: "net0", HasFirewall: true},
 				{MAC: "bc:24:11:12:34:57", Network: "vmbr1", Trunk: "all", Model: "e1000", Slot: "net1"},
 			},
-			OmittedFeatures: []string{"its notes", cd, omittedProxmoxFirewall, omittedSnapshots},
+			Description:     "the shop's web server",
+			OmittedFeatures: []string{omittedSockets, cd, omittedProxmoxFirewall, omittedSnapshots},
 			Board: Board{
 				TPM: true, Variables: Disk{File: "100/vm-100-disk-2.qcow2", Slot: "efidisk0"},
 				TPMState: Disk{File: "vm-100-disk-3", Slot: "tpmstate0", Format: "raw"},

@@ -2,7 +2,6 @@ package convert
 
 import (
 	"cmp"
-	"encoding/xml"
 	"fmt"
 	"slices"
 	"strconv"
@@ -11,349 +10,274 @@ import (
 	"vmctl/vm/specs"
 )
 
-type libvirtDomain struct {
-	Name   string `xml:"name"`
-	UUID   string `xml:"uuid"`
-	Memory struct {
-		Unit  string `xml:"unit,attr"`
-		Value string `xml:",chardata"`
-	} `xml:"memory"`
-	CPUs struct {
-		Current string `xml:"current,attr"`
-		Most    string `xml:",chardata"`
-	} `xml:"vcpu"`
-	OS struct {
-		Firmware string `xml:"firmware,attr"`
-		Loader   struct {
-			Type string `xml:"type,attr"`
-		} `xml:"loader"`
-		NVRAM    libvirtNVRAM             `xml:"nvram"`
-		Features []libvirtFirmwareFeature `xml:"firmware>feature"`
-		Kernel   string                   `xml:"kernel"`
-		Type     struct {
-			Arch string `xml:"arch,attr"`
-		} `xml:"type"`
-	} `xml:"os"`
-	System struct {
-		ID string `xml:"id,attr"`
-	} `xml:"metadata>libosinfo>os"`
-	GenerationID *struct{} `xml:"genid"`
-	HyperV       *struct{} `xml:"features>hyperv"`
-	Clock        struct {
-		Offset string `xml:"offset,attr"`
-		Basis  string `xml:"basis,attr"`
-		Timers []struct {
-			Name    string `xml:"name,attr"`
-			Present string `xml:"present,attr"`
-		} `xml:"timer"`
-	} `xml:"clock"`
-	Devices struct {
-		Disks  []libvirtDisk    `xml:"disk"`
-		NICs   []libvirtNIC     `xml:"interface"`
-		TPM    *libvirtTPM      `xml:"tpm"`
-		Others []libvirtElement `xml:",any"`
-	} `xml:"devices"`
-	Others []libvirtElement `xml:",any"`
+func readLibvirt(domain *setting) (g SourceGuest, err error) {
+	if arch := domain.peek("os/type/@arch"); !isOneOf(arch, "", "x86_64", "i686") {
+		return g, fmt.Errorf("%w: the guest is built for %.20s processors, but this host is x86-64", errBadDescription, arch)
+	}
+
+	g = SourceGuest{
+		DescriptionFormat: "libvirt", Name: domain.take("name"), UUID: domain.take("uuid"), OS: domain.take("metadata/libosinfo/os/@id"),
+		Description: strings.TrimSpace(domain.take("title") + "\n" + domain.take("description")),
+	}
+	if err := g.addLibvirtSize(domain); err != nil {
+		return g, err
+	}
+	g.addLibvirtFirmware(domain)
+	g.addLibvirtTPM(domain.at("devices/tpm"))
+	g.addLibvirtClock(domain)
+
+	if err := g.addLibvirtDisks(domain.all("devices/disk")); err != nil {
+		return g, err
+	}
+	for _, nic := range domain.all("devices/interface") {
+		if err := g.addLibvirtNIC(nic); err != nil {
+			return g, err
+		}
+	}
+	g.addLibvirtDevices(domain.at("devices"))
+	return g, nil
 }
 
-type libvirtNVRAM struct {
-	Path     string `xml:",chardata"`
-	Template string `xml:"template,attr"`
-	Format   string `xml:"format,attr"`
-	Source   struct {
-		File string `xml:"file,attr"`
-	} `xml:"source"`
+func (g *SourceGuest) addLibvirtSize(domain *setting) (err error) {
+	most, current := domain.take("vcpu"), domain.take("vcpu/@current")
+	if err := checkCounts("vcpu", most, "vcpu current", current); err != nil {
+		return err
+	}
+	g.CPUs = parseCount(firstNonEmpty(current, most))
+	if parseCount(most) > g.CPUs {
+		g.MaxCPUs = parseCount(most)
+	}
+
+	g.Memory, err = parseQuantity(domain.take("memory"), domain.take("memory/@unit"), 1<<10)
+	if err != nil {
+		return err
+	}
+
+	balloon := domain.at("currentMemory")
+	size, err := parseQuantity(balloon.peek(""), balloon.peek("@unit"), 1<<10)
+	g.Memory = cmp.Or(g.Memory, size)
+	if size != g.Memory {
+		g.omit(balloon, omittedBalloon)
+	}
+	balloon.dismiss()
+	return err
 }
 
-type libvirtFirmwareFeature struct {
-	Name    string `xml:"name,attr"`
-	Enabled string `xml:"enabled,attr"`
-}
+// addLibvirtFirmware knows that a loader with secure=yes is merely capable of Secure Boot; the enrolled keys turn it on.
+func (g *SourceGuest) addLibvirtFirmware(domain *setting) {
+	g.Board.GenerationID = domain.takePresence("genid")
+	g.Firmware = BIOS
+	if domain.takeIf("os/@firmware", "efi") || domain.takeIf("os/loader/@type", "pflash") {
+		g.Firmware = UEFI
+	}
 
-type libvirtTPM struct {
-	Backend struct {
-		Type    string `xml:"type,attr"`
-		Version string `xml:"version,attr"`
-	} `xml:"backend"`
-}
+	nvram := domain.at("os/nvram")
+	template := nvram.peek("@template")
+	g.Board.SecureBoot = strings.Contains(template, ".ms.") || strings.Contains(template, ".secboot.")
+	for _, feature := range domain.all("os/firmware/feature") {
+		name := feature.peek("@name")
+		if name == "enrolled-keys" && feature.peek("@enabled") == "yes" {
+			g.Board.SecureBoot = true
+		}
+		if isOneOf(name, "enrolled-keys", "secure-boot") {
+			feature.dismiss()
+		}
+	}
 
-// addBoard sets g.Board. A loader with secure=yes is merely capable of Secure Boot; the enrolled keys turn it on.
-func (v libvirtDomain) addBoard(g *SourceGuest) {
-	g.Board.GenerationID = v.GenerationID != nil
-
-	nvram := v.OS.NVRAM
-	g.Board.SecureBoot = slices.Contains(v.OS.Features, libvirtFirmwareFeature{"enrolled-keys", "yes"}) ||
-		strings.Contains(nvram.Template, ".ms.") || strings.Contains(nvram.Template, ".secboot.")
-	g.Board.Variables.File = firstNonEmpty(nvram.Path, nvram.Source.File)
-	if g.Board.Variables.File != "" && nvram.Format != "qcow2" {
+	g.Board.Variables.File = nvram.take("", "source/@file")
+	if g.Board.Variables.File != "" && !nvram.takeIf("@format", "qcow2") {
 		g.Board.Variables.Format = "raw"
 	}
+}
 
-	tpm := v.Devices.TPM
-	switch {
-	case tpm == nil:
-	case tpm.Backend.Version == "1.2":
-		g.OmittedFeatures = append(g.OmittedFeatures, omittedOldTPM)
-	case tpm.Backend.Type == "emulator":
-		g.Board.TPM = true
+func (g *SourceGuest) addLibvirtTPM(tpm *setting) {
+	if tpm.peek("backend/@version") == "1.2" {
+		g.omit(tpm, omittedOldTPM)
+		return
+	}
+
+	g.Board.TPM = tpm.takePresence("")
+	if tpm.takeIf("backend/@type", "emulator") {
 		g.Board.TPMState = Disk{File: "/var/lib/libvirt/swtpm/" + g.UUID + "/tpm2/tpm2-00.permall", Format: "raw"}
-	default:
-		g.Board.TPM = true
 	}
 }
 
-type libvirtElement struct{ XMLName xml.Name }
+// addLibvirtClock also infers the operating system, from the settings that libvirt's tools use only for Windows.
+func (g *SourceGuest) addLibvirtClock(domain *setting) {
+	clock := domain.at("clock")
+	offset := clock.take("@offset")
+	g.RTCUsesLocalTime = clock.take("@basis") == "localtime" || isOneOf(offset, "localtime", "timezone")
+	g.RTCUsesUTC = offset != "" && !g.RTCUsesLocalTime
 
-// libvirtOmitted describes the features that are not imported, by XML element name.
-var libvirtOmitted = map[string]string{
-	"hostdev": "a passed-through host device", "filesystem": "a shared host directory", "sound": "a sound card",
-	"redirdev": "USB redirection", "smartcard": "a smart card reader", "parallel": "a parallel port", "watchdog": "a watchdog", "shmem": "shared memory",
-	"vsock": "a vsock device", "memory": "a memory module", "cputune": "CPU pinning and limits", "numatune": "NUMA placement", "memtune": "memory limits",
-	"blkiotune": "I/O limits", "memoryBacking": "its memory backing, such as huge pages", "commandline": "its own QEMU arguments", "cpu": "its CPU model",
-	"sysinfo": "its SMBIOS strings", "launchSecurity": "memory encryption",
+	isHyperVClock := func(timer *setting) bool {
+		return timer.peek("@name") == "hypervclock" && timer.peek("@present") != "no"
+	}
+	hint := ""
+	switch {
+	case domain.at("features/hyperv") != nil:
+		hint = "Hyper-V enlightenments"
+	case slices.ContainsFunc(clock.all("timer"), isHyperVClock):
+		hint = "a Hyper-V clock"
+	case g.RTCUsesLocalTime:
+		hint = "a hardware clock in local time"
+	}
+	if hint != "" && (g.OS == "" || strings.HasSuffix(g.OS, "libosinfo.org/unknown")) {
+		g.OS = "Windows"
+		g.Notes = append(g.Notes, "it does not name its operating system, and is assumed to be Windows because it has "+hint)
+	}
 }
 
-type libvirtDisk struct {
-	Type   string `xml:"type,attr"`
-	Device string `xml:"device,attr"`
-	Source struct {
-		File      string    `xml:"file,attr"`
-		Dev       string    `xml:"dev,attr"`
-		Volume    string    `xml:"volume,attr"`
-		Name      string    `xml:"name,attr"`
-		Encrypted *struct{} `xml:"encryption"`
-	} `xml:"source"`
-	Target struct {
-		Bus string `xml:"bus,attr"`
-		Dev string `xml:"dev,attr"`
-	} `xml:"target"`
-	Driver struct {
-		Type string `xml:"type,attr"`
-	} `xml:"driver"`
-	Address *struct {
-		Controller string `xml:"controller,attr"`
-		Bus        string `xml:"bus,attr"`
-		Slot       string `xml:"slot,attr"`
-		Function   string `xml:"function,attr"`
-		Target     string `xml:"target,attr"`
-		Unit       string `xml:"unit,attr"`
-	} `xml:"address"`
-	Encrypted *struct{} `xml:"encryption"`
-	Limits    *struct{} `xml:"iotune"`
-	Boot      struct {
-		Order string `xml:"order,attr"`
-	} `xml:"boot"`
-	ReadOnly *struct{} `xml:"readonly"`
+func (g *SourceGuest) addLibvirtDisks(drives []*setting) error {
+	if len(drives) > maxDevices {
+		return errTooManyDevices
+	}
+
+	var disks []*setting
+	for _, drive := range drives {
+		phrase := map[string]string{"cdrom": omittedCDROM, "floppy": omittedFloppy, "lun": omittedHostDevice}[drive.peek("@device")]
+		if phrase != "" {
+			g.omit(drive, phrase)
+		} else {
+			disks = append(disks, drive)
+		}
+	}
+	sortInGuestOrder(disks)
+
+	first := 0
+	for i, d := range disks {
+		file := d.take("source/@file", "source/@dev", "source/@volume")
+		if file == "" {
+			return fmt.Errorf("%w: a disk of type %.20q is not in a file (%.80s): copy it to one with qemu-img, and name that",
+				errBadDescription, d.peek("@type"), d.peek("source/@name"))
+		}
+		if d.at("encryption") != nil || d.at("source/encryption") != nil {
+			return fmt.Errorf("%w: disk %.80q is encrypted by its host: decrypt it with \"qemu-img convert\" first", errBadDescription, file)
+		}
+		if order := parseCount(d.take("boot/@order")); order > 0 && (first == 0 || order < first) {
+			g.BootDisk, first = i, order
+		}
+
+		disk := Disk{File: file, Bus: libvirtBus(d), Slot: d.take("target/@dev")}
+		disk.Serial = visibleSerial(d.take("serial"), disk.Bus)
+		if d.takeIf("driver/@type", "raw") {
+			disk.Format = "raw"
+		}
+		g.Disks = append(g.Disks, disk)
+	}
+	return nil
 }
 
-// bus returns the disk's bus, which libvirt derives from the target's name if it is not given.
-func (d libvirtDisk) bus() string {
-	return firstNonEmpty(d.Target.Bus, map[string]string{"vd": "virtio", "hd": "ide", "sd": "scsi"}[d.Target.Dev[:min(2, len(d.Target.Dev))]])
+// libvirtBus returns a disk's bus, which libvirt derives from the target's name if it is not given.
+func libvirtBus(disk *setting) string {
+	target := disk.peek("target/@dev")
+	return firstNonEmpty(disk.take("target/@bus"), map[string]string{"vd": "virtio", "hd": "ide", "sd": "scsi"}[target[:min(2, len(target))]])
 }
 
 // sortInGuestOrder sorts disks by bus, in the order in which the buses first appear. Within a bus
 // it sorts them as the guest enumerates them: by address, or else by target name, from which
 // libvirt derives missing addresses.
-func sortInGuestOrder(disks []libvirtDisk) {
+func sortInGuestOrder(disks []*setting) {
 	buses, unaddressed := map[string]int{}, map[string]bool{}
 	for _, d := range disks {
-		if d.Device == "" || d.Device == "disk" {
-			buses[d.bus()] = cmp.Or(buses[d.bus()], len(buses)+1)
-		}
-		unaddressed[d.bus()] = unaddressed[d.bus()] || d.Address == nil
+		bus := libvirtBus(d)
+		buses[bus] = cmp.Or(buses[bus], len(buses)+1)
+		unaddressed[bus] = unaddressed[bus] || d.at("address") == nil
 	}
-	address := func(d libvirtDisk) (numbers []uint64) {
-		if a := d.Address; !unaddressed[d.bus()] {
-			for _, field := range []string{a.Controller, a.Bus, a.Slot, a.Function, a.Target, a.Unit} {
-				n, _ := strconv.ParseUint(field[:min(len(field), 10)], 0, 32) // 0 if absent
-				numbers = append(numbers, n)
-			}
+
+	address := func(d *setting) (numbers []uint64) {
+		if unaddressed[libvirtBus(d)] {
+			return nil
+		}
+		for _, name := range []string{"@controller", "@bus", "@slot", "@function", "@target", "@unit"} {
+			field := d.at("address").peek(name)
+			n, _ := strconv.ParseUint(field[:min(len(field), 10)], 0, 32) // 0 if absent
+			numbers = append(numbers, n)
 		}
 		return numbers
 	}
-	slices.SortStableFunc(disks, func(a, b libvirtDisk) int {
-		return cmp.Or(
-			buses[a.bus()]-buses[b.bus()],
-			slices.Compare(address(a), address(b)),
-			len(a.Target.Dev)-len(b.Target.Dev),
-			cmp.Compare(a.Target.Dev, b.Target.Dev),
-		)
+	slices.SortStableFunc(disks, func(a, b *setting) int {
+		nameA, nameB := a.peek("target/@dev"), b.peek("target/@dev")
+		return cmp.Or(buses[libvirtBus(a)]-buses[libvirtBus(b)], slices.Compare(address(a), address(b)), len(nameA)-len(nameB), cmp.Compare(nameA, nameB))
 	})
 }
 
-// windowsHint describes a setting that libvirt's tools use only for Windows guests, or returns ""
-// if there is none.
-func (v libvirtDomain) windowsHint() string {
-	if v.HyperV != nil {
-		return "Hyper-V enlightenments"
-	}
-	for _, timer := range v.Clock.Timers {
-		if timer.Name == "hypervclock" && timer.Present != "no" {
-			return "a Hyper-V clock"
-		}
-	}
-	if v.usesLocalTime() {
-		return "a hardware clock in local time"
-	}
-	return ""
-}
-
-func (v libvirtDomain) usesLocalTime() bool {
-	return v.Clock.Offset == "localtime" || v.Clock.Offset == "timezone" || v.Clock.Basis == "localtime"
-}
-
-type libvirtNIC struct {
-	Type  string `xml:"type,attr"`
-	Model struct {
-		Type string `xml:"type,attr"`
-	} `xml:"model"`
-	Filter *struct{} `xml:"filterref"`
-	Limits *struct{} `xml:"bandwidth"`
-	MAC    struct {
-		Address string `xml:"address,attr"`
-	} `xml:"mac"`
-	Source struct {
-		Bridge    string `xml:"bridge,attr"`
-		Network   string `xml:"network,attr"`
-		Dev       string `xml:"dev,attr"`
-		PortGroup string `xml:"portgroup,attr"`
-	} `xml:"source"`
-	VLAN struct {
-		Trunk string `xml:"trunk,attr"`
-		Tags  []struct {
-			ID         string `xml:"id,attr"`
-			NativeMode string `xml:"nativeMode,attr"`
-		} `xml:"tag"`
-	} `xml:"vlan"`
-	Link struct {
-		State string `xml:"state,attr"`
-	} `xml:"link"`
-}
-
-func (n libvirtNIC) convert() (NIC, error) {
+func (g *SourceGuest) addLibvirtNIC(s *setting) error {
 	nic := NIC{
-		MAC: n.MAC.Address, Model: n.Model.Type, IsNAT: n.Type == "user",
-		Network: firstNonEmpty(n.Source.Bridge, n.Source.Network, n.Source.Dev), PortGroup: n.Source.PortGroup,
-	}
-	if n.Link.State == "down" {
-		return nic.unplugged(), nil
+		MAC: s.take("mac/@address"), Model: s.take("model/@type"), IsNAT: s.takeIf("@type", "user"),
+		Network: s.take("source/@bridge", "source/@network", "source/@dev"), PortGroup: s.take("source/@portgroup"),
 	}
 
-	isTrunk := n.VLAN.Trunk == "yes" || len(n.VLAN.Tags) > 1
+	tags := s.all("vlan/tag")
+	isTrunk := s.takeIf("vlan/@trunk", "yes") || len(tags) > 1
 	var tagged []string
-	for _, tag := range n.VLAN.Tags {
-		if err := checkCounts("vlan tag", tag.ID); err != nil {
-			return nic, err
+	for _, tag := range tags {
+		if err := checkCounts("vlan tag", tag.peek("@id")); err != nil {
+			return err
 		}
 
-		id := parseCount(tag.ID)
-		if !isTrunk || tag.NativeMode != "" {
+		id, nativeMode := parseCount(tag.take("@id")), tag.take("@nativeMode")
+		if !isTrunk || nativeMode != "" {
 			nic.VLAN = id
 		}
-		if isTrunk && tag.NativeMode != "untagged" && id != 0 {
+		if isTrunk && nativeMode != "untagged" && id != 0 {
 			tagged = append(tagged, fmt.Sprint(id))
 		}
 	}
 
 	nic.Trunk = strings.Join(tagged, "+")
-	if len(n.VLAN.Tags) == 0 && nic.PortGroup == "" && !nic.IsNAT {
+	if len(tags) == 0 && nic.PortGroup == "" && !nic.IsNAT {
 		nic.Trunk = specs.TrunkAll
 	}
-	return nic, nil
+	g.addNIC(nic, s.takeIf("link/@state", "down"))
+	return nil
 }
 
-func parseLibvirt(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err error) {
-	var v libvirtDomain
-	if err := d.DecodeElement(&v, &root); err != nil {
-		return g, err
+// addLibvirtDevices accounts for the devices of which an imported guest has only some.
+func (g *SourceGuest) addLibvirtDevices(devices *setting) {
+	for _, input := range devices.all("input") {
+		g.HasTablet = input.takeIf("@type", "tablet") || g.HasTablet
 	}
-	if arch := v.OS.Type.Arch; arch != "" && arch != "x86_64" && arch != "i686" {
-		return g, fmt.Errorf("%w: the guest is built for %.20s processors, but this host is x86-64", errBadDescription, arch)
-	}
-	if err := checkCounts("vcpu", v.CPUs.Most, "vcpu current", v.CPUs.Current); err != nil {
-		return g, err
-	}
-	g = SourceGuest{
-		DescriptionFormat: "libvirt",
-		Name:              strings.TrimSpace(v.Name),
-		UUID:              strings.TrimSpace(v.UUID),
-		OS:                v.System.ID,
-		CPUs:              parseCount(firstNonEmpty(v.CPUs.Current, v.CPUs.Most)),
-		Firmware:          BIOS,
-	}
-	if g.Memory, err = parseQuantity(v.Memory.Value, v.Memory.Unit, 1<<10); err != nil {
-		return g, err
-	}
-	if v.OS.Firmware == "efi" || v.OS.Loader.Type == "pflash" {
-		g.Firmware = UEFI
-	}
-	v.addBoard(&g)
-	g.RTCUsesLocalTime = v.usesLocalTime()
-	g.RTCUsesUTC = v.Clock.Offset != "" && !v.usesLocalTime()
-	if hint := v.windowsHint(); hint != "" && (g.OS == "" || strings.HasSuffix(g.OS, "libosinfo.org/unknown")) {
-		g.OS = "Windows"
-		g.Notes = append(g.Notes, "it does not name its operating system, and is assumed to be Windows because it has "+hint)
-	}
-	if len(v.Devices.Disks) > maxDevices {
-		return g, errTooManyDevices
-	}
-	sortInGuestOrder(v.Devices.Disks)
-	first := 0
-	for _, d := range v.Devices.Disks {
-		switch d.Device {
-		case "cdrom":
-			g.OmittedFeatures = append(g.OmittedFeatures, "a CD-ROM drive")
-			continue
-		case "floppy":
-			g.OmittedFeatures = append(g.OmittedFeatures, "a floppy drive")
-			continue
-		case "lun":
-			g.OmittedFeatures = append(g.OmittedFeatures, "a passed-through host device")
-			continue
-		}
-		file := firstNonEmpty(d.Source.File, d.Source.Dev, d.Source.Volume)
-		if file == "" {
-			return g, fmt.Errorf("%w: a disk of type %.20q is not in a file (%.80s): copy it to one with qemu-img, and name that",
-				errBadDescription, d.Type, d.Source.Name)
-		}
-		if order := parseCount(d.Boot.Order); order > 0 && (first == 0 || order < first) {
-			g.BootDisk, first = len(g.Disks), order
-		}
-		if d.ReadOnly != nil {
-			g.OmittedFeatures = append(g.OmittedFeatures, "a disk's read-only flag")
-		}
-		if d.Encrypted != nil || d.Source.Encrypted != nil {
-			return g, fmt.Errorf("%w: disk %.80q is encrypted by its host: decrypt it with \"qemu-img convert\" first", errBadDescription, file)
-		}
-		if d.Limits != nil {
-			g.OmittedFeatures = append(g.OmittedFeatures, "a disk I/O limit")
-		}
-		disk := Disk{File: file, Bus: d.bus(), Slot: d.Target.Dev}
-		if d.Driver.Type == "raw" {
-			disk.Format = "raw"
-		}
-		g.Disks = append(g.Disks, disk)
-	}
-	for _, n := range v.Devices.NICs {
-		nic, err := n.convert()
-		if err != nil {
-			return g, err
-		}
-		if n.Filter != nil {
-			g.OmittedFeatures = append(g.OmittedFeatures, "firewall rules")
-		}
-		if n.Limits != nil {
-			g.OmittedFeatures = append(g.OmittedFeatures, "a NIC bandwidth limit")
-		}
-		g.NICs = append(g.NICs, nic)
-	}
-	for _, element := range slices.Concat(v.Devices.Others, v.Others) {
-		if omitted := libvirtOmitted[element.XMLName.Local]; omitted != "" {
-			g.OmittedFeatures = append(g.OmittedFeatures, omitted)
+	for _, watchdog := range devices.all("watchdog") {
+		if watchdog.peek("@model") == "itco" { // it is part of q35
+			watchdog.dismiss()
 		}
 	}
-	if v.OS.Kernel != "" {
-		g.OmittedFeatures = append(g.OmittedFeatures, "direct kernel boot: to keep it, create the guest with `vmctl vm create --kernel FILE --image DISK`")
+	for _, graphics := range devices.all("graphics") {
+		if graphics.peek("@type") == "spice" {
+			g.omit(graphics, "SPICE (its display is VNC here)")
+		}
 	}
-	return g, nil
+
+	for i, port := range devices.all("serial") {
+		g.addLibvirtSerialPort(port, i)
+	}
+	for _, console := range devices.all("console") {
+		switch {
+		case !isOneOf(console.peek("target/@type"), "", "serial"):
+			g.omit(console, "a virtio console")
+		case devices.at("serial") == nil:
+			g.addLibvirtSerialPort(console, 0)
+		default:
+			console.dismiss() // it is another name for the first serial port
+		}
+	}
+
+	for _, channel := range devices.all("channel") {
+		name := channel.peek("target/@name")
+		if isOneOf(name, "org.qemu.guest_agent.0", "com.redhat.spice.0") { // the first stays, and the second is part of SPICE
+			channel.dismiss()
+		} else {
+			g.omit(channel, fmt.Sprintf("the channel %.80q", name))
+		}
+	}
+}
+
+func (g *SourceGuest) addLibvirtSerialPort(port *setting, position int) {
+	hostDevice := ""
+	if port.peek("@type") == "dev" {
+		hostDevice = port.peek("source/@path")
+	}
+
+	isCOM1 := firstNonEmpty(port.peek("target/@port"), fmt.Sprint(position)) == "0" && isOneOf(port.peek("target/@type"), "", "isa-serial", "serial")
+	g.addSerialPort(port, isCOM1 && isOneOf(port.peek("@type"), "", "pty", "file", "unix", "null"), hostDevice)
 }

@@ -19,16 +19,16 @@ var proxmoxMacros = map[string]string{
 
 // proxmoxFirewall is a guest's .fw file, in lower case.
 type proxmoxFirewall struct {
-	options map[string]string
+	options *setting // and the lines that are not understood
 	rules   []string
 	aliases map[string]string
 	sets    map[string][]string // by name with its plus sign
 }
 
 func parseProxmoxFirewall(text []byte) proxmoxFirewall {
-	f := proxmoxFirewall{options: map[string]string{}, aliases: map[string]string{}, sets: map[string][]string{}}
+	f := proxmoxFirewall{options: &setting{name: "firewall", hasKeys: true}, aliases: map[string]string{}, sets: map[string][]string{}}
 	section := ""
-	for line := range strings.Lines(strings.ToLower(string(text))) {
+	for i, line := range strings.Split(strings.ToLower(string(text)), "\n") {
 		line, _, _ = strings.Cut(line, "#")
 		words := strings.Fields(line)
 		line = strings.Join(words, " ")
@@ -39,13 +39,15 @@ func parseProxmoxFirewall(text []byte) proxmoxFirewall {
 			section = strings.Trim(line, "[]")
 		case section == "options":
 			key, value, _ := strings.Cut(line, ":")
-			f.options[key] = strings.TrimSpace(value)
+			f.options.set(key, value)
 		case section == "rules":
 			f.rules = append(f.rules, line)
 		case section == "aliases" && len(words) == 2:
 			f.aliases[words[0]] = words[1]
 		case isSet:
 			f.sets["+"+set] = append(f.sets["+"+set], words[0])
+		default:
+			f.options.set(fmt.Sprintf("line %d of the firewall", i+1), line)
 		}
 	}
 	return f
@@ -57,7 +59,7 @@ func (g *SourceGuest) AddProxmoxFirewall(text []byte) {
 	g.OmittedFeatures = slices.DeleteFunc(g.OmittedFeatures, func(feature string) bool { return feature == omittedProxmoxFirewall })
 
 	f := parseProxmoxFirewall(text)
-	if !isProxmoxTrue(f.options["enable"]) || !g.HasProxmoxFirewall() {
+	if !f.options.takeIf("enable", proxmoxTrue...) || !g.HasProxmoxFirewall() {
 		if len(f.rules) > 0 {
 			g.OmittedFeatures = append(g.OmittedFeatures, "its firewall rules, which were turned off")
 		}
@@ -65,8 +67,8 @@ func (g *SourceGuest) AddProxmoxFirewall(text []byte) {
 	}
 
 	var omitted, omittedOut []string
-	g.AllowIn, omitted = f.convert(g.NICs, "in", firstNonEmpty(f.options["policy_in"], "drop"))
-	g.AllowOut, omittedOut = f.convert(g.NICs, "out", firstNonEmpty(f.options["policy_out"], "accept"))
+	g.AllowIn, omitted = f.convert(g.NICs, "in", firstNonEmpty(f.options.take("policy_in"), "drop"))
+	g.AllowOut, omittedOut = f.convert(g.NICs, "out", firstNonEmpty(f.options.take("policy_out"), "accept"))
 	omitted = append(omitted, omittedOut...)
 	for _, line := range f.rules {
 		if !strings.HasPrefix(line, "in ") && !strings.HasPrefix(line, "out ") { // such as a security group, which is in cluster.fw
@@ -82,9 +84,10 @@ func (g *SourceGuest) AddProxmoxFirewall(text []byte) {
 	}
 
 	hasIPFilter := func(n NIC) bool { return len(f.sets["+ipfilter-"+n.Slot]) > 0 }
-	if isProxmoxTrue(f.options["ipfilter"]) || slices.ContainsFunc(g.NICs, hasIPFilter) {
+	if f.options.takeIf("ipfilter", proxmoxTrue...) || slices.ContainsFunc(g.NICs, hasIPFilter) {
 		g.OmittedFeatures = append(g.OmittedFeatures, "its IP filter (the NIC option ip= replaces it)")
 	}
+	g.listRest(f.options)
 }
 
 // HasProxmoxFirewall reports whether a NIC had Proxmox VE's firewall.

@@ -37,7 +37,7 @@ func TestUnreadableNumbersAreRefused(t *testing.T) {
 
 func TestProxmoxTemplateOnTwoStorages(t *testing.T) {
 	g, err := ParseVMDescription("1.conf", []byte("cores: 1\ntemplate: 1\nballoon: 512\ntags: a\nscsi0: ssd:base-1-disk-0\nscsi1: hdd:base-1-disk-0"))
-	if err != nil || !g.IsTemplate || g.Disks[0].File == g.Disks[1].File || fmt.Sprint(g.OmittedFeatures) != "[the setting balloon its tags]" {
+	if err != nil || !g.IsTemplate || g.Disks[0].File == g.Disks[1].File || fmt.Sprint(g.OmittedFeatures, g.Tags) != "["+omittedBalloon+"] [a]" {
 		t.Errorf("got %+v, %v", g, err)
 	}
 }
@@ -107,7 +107,7 @@ func TestProxmoxVolumeOnABlockDevice(t *testing.T) {
 
 func TestProxmoxDeviceOptions(t *testing.T) {
 	g, err := ParseVMDescription("1.conf", []byte("cores: 1\ntemplate: yes\nscsi0: size=1G,volume=ssd:d,serial=7\nnet0: virtio=52:54:00:00:00:01,mtu=9000"))
-	if err != nil || !g.IsTemplate || g.Disks[0].File != "d" || fmt.Sprint(g.OmittedFeatures) != `[the setting "mtu" of net0 the setting "serial" of scsi0]` {
+	if err != nil || !g.IsTemplate || g.Disks[0].File != "d" || g.Disks[0].Serial != "7" || fmt.Sprint(g.OmittedFeatures) != "["+omittedMTU+"]" {
 		t.Errorf("got %+v, %v", g, err)
 	}
 }

@@ -11,32 +11,21 @@ import (
 // selected one that does not exist.
 var ErrSelectGuest = errors.New("pick one guest")
 
-// ovfContent holds the guests and vApps (groups of guests) inside an OVF or another vApp. OVF 0.9
-// and oVirt use the element name Content for both.
-type ovfContent struct {
-	Systems     []ovfSystem `xml:"VirtualSystem"`
-	Contents    []ovfSystem `xml:"Content"`
-	Collections []ovfSystem `xml:"VirtualSystemCollection"`
-}
-
-// vAppMembers collects the guests of an OVF from vApps nested to any depth.
+// vAppMembers collects the guests of an OVF from vApps (groups of guests) nested to any depth.
 type vAppMembers struct {
-	guests   []*ovfSystem
-	settings []ovfProperty // properties of the vApps
-	startup  bool          // a vApp has a start order
+	guests     []*setting
+	properties []*setting // of the vApps
 }
 
-func (m *vAppMembers) collect(c ovfContent) {
-	for kind, list := range [][]ovfSystem{c.Systems, c.Contents, c.Collections} {
-		for i := range list {
-			s := &list[i]
-			if isCollection := kind == 2 || strings.Contains(s.Type, "Collection"); isCollection {
-				m.settings, m.startup = append(m.settings, s.Settings...), m.startup || s.Startup != nil
-			} else {
-				m.guests = append(m.guests, s)
-			}
-			m.collect(s.ovfContent)
+// collect knows the element Content, which OVF 0.9 and oVirt use for both guests and vApps.
+func (m *vAppMembers) collect(parent *setting) {
+	for _, s := range slices.Concat(parent.all("VirtualSystem"), parent.all("Content"), parent.all("VirtualSystemCollection")) {
+		if strings.Contains(s.name+s.peek("@type"), "Collection") {
+			m.properties = append(m.properties, s.all("ProductSection/Property")...)
+		} else {
+			m.guests = append(m.guests, s)
 		}
+		m.collect(s)
 	}
 }
 
@@ -45,29 +34,36 @@ const maxListed = 50
 
 // pick returns the guest whose name or ID is selector, or the only guest if selector is empty.
 // omitted lists the parts of the vApps that are not imported.
-func (m vAppMembers) pick(selector string) (picked *ovfSystem, omitted []string, err error) {
+func (m vAppMembers) pick(selector string) (picked *setting, omitted []string, err error) {
 	if len(m.guests) == 0 {
 		return nil, nil, fmt.Errorf("%w: it has 0 guests", errBadDescription)
 	}
 	// A guest is identified by its name, by its ID if the name is not unique, or else by its
 	// position.
+	nameOf := func(s *setting) string { return firstNonEmpty(s.peek("Name"), s.peek("@id")) }
 	count := map[string]int{}
 	for _, s := range m.guests {
-		if count[s.name()]++; s.ID != s.name() {
-			count[s.ID]++
+		count[nameOf(s)]++
+		if s.peek("@id") != nameOf(s) {
+			count[s.peek("@id")]++
 		}
 	}
+
 	var names []string
 	for i, s := range m.guests {
+		id := s.peek("@id")
+		hasUniqueID := id != "" && count[id] == 1
 		name := fmt.Sprint("#", i+1)
-		if count[s.name()] == 1 && s.name() != "" {
-			name = s.name()
-		} else if count[s.ID] == 1 && s.ID != "" {
-			name = s.ID
+		if count[nameOf(s)] == 1 && nameOf(s) != "" {
+			name = nameOf(s)
+		} else if hasUniqueID {
+			name = id
 		}
-		if selector == "" && len(m.guests) == 1 || selector == name || selector != "" && selector == s.ID && count[s.ID] == 1 {
+
+		if (selector == "" && len(m.guests) == 1) || selector == name || (hasUniqueID && selector == id) {
 			picked = s
 		} else {
+			s.dismiss()
 			names = append(names, fmt.Sprintf("%.80q", name))
 		}
 	}
@@ -81,12 +77,6 @@ func (m vAppMembers) pick(selector string) (picked *ovfSystem, omitted []string,
 		return nil, nil, fmt.Errorf("%w: it has no guest %.80q, only %s: %w", errBadDescription, selector, strings.Join(names, ", "), ErrSelectGuest)
 	case len(names) > 0:
 		omitted = append(omitted, "the other guests of the vApp ("+strings.Join(names, ", ")+")")
-	}
-	if len(m.settings) > 0 {
-		omitted = append(omitted, "the properties of the vApp")
-	}
-	if m.startup && len(names) > 0 {
-		omitted = append(omitted, "the start order of the vApp")
 	}
 	return picked, omitted, nil
 }

@@ -1,227 +1,150 @@
 package convert
 
 import (
+	"archive/tar"
+	"bytes"
 	"cmp"
-	"encoding/xml"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 )
 
-type vboxMachine struct {
-	UUID   string `xml:"uuid,attr"`
-	Name   string `xml:"name,attr"`
-	System string `xml:"OSType,attr"`
-	// State is the file that holds the memory of a saved guest.
-	State     string     `xml:"stateFile,attr"`
-	Snapshots []struct{} `xml:"Snapshot"` // each has its own hardware section, which is ignored
-	// OldDisks are the disk attachments of VirtualBox 2.1 and earlier.
-	OldDisks []struct{} `xml:"HardDiskAttachments>HardDiskAttachment"`
-
-	HardDisks []vboxMedium `xml:"MediaRegistry>HardDisks>HardDisk"`
-	Hardware  struct {
-		CPU struct {
-			Count string `xml:"count,attr"`
-		} `xml:"CPU"`
-		Memory struct {
-			MiB string `xml:"RAMSize,attr"`
-		} `xml:"Memory"`
-		Firmware struct {
-			Type string `xml:"type,attr"`
-		} `xml:"Firmware"`
-		TPM struct {
-			Type string `xml:"type,attr"`
-		} `xml:"TrustedPlatformModule"`
-		USB         []struct{}       `xml:"USB>Controllers>Controller"`
-		Audio       vboxSwitch       `xml:"AudioAdapter"`
-		Serial      []vboxSwitch     `xml:"UART>Port"`
-		Adapters    []vboxAdapter    `xml:"Network>Adapter"`
-		Controllers []vboxController `xml:"StorageControllers>StorageController"` // since 7.0
-		Shared      []struct{}       `xml:"SharedFolders>SharedFolder"`
-	} `xml:"Hardware"`
-	Controllers []vboxController `xml:"StorageControllers>StorageController"`
-}
-
-type vboxSwitch struct {
-	Enabled bool `xml:"enabled,attr"`
-}
-
-type vboxMedium struct {
-	Type       string `xml:"type,attr"`
-	Format     string `xml:"format,attr"`
-	Properties []struct {
-		Name string `xml:"name,attr"`
-	} `xml:"Property"`
-	UUID   string       `xml:"uuid,attr"`
-	File   string       `xml:"location,attr"`
-	Others []vboxMedium `xml:"HardDisk"` // differencing images
-}
-
-type vboxController struct {
-	Type    string       `xml:"type,attr"`
-	Devices []vboxDevice `xml:"AttachedDevice"`
-}
-
-type vboxDevice struct {
-	Type   string `xml:"type,attr"`
-	Port   string `xml:"port,attr"`
-	Device string `xml:"device,attr"`
-	Image  struct {
-		UUID string `xml:"uuid,attr"`
-	} `xml:"Image"`
-}
-
-type vboxAdapter struct {
-	Enabled string `xml:"enabled,attr"`
-	MAC     string `xml:"MACAddress,attr"`
-	Type    string `xml:"type,attr"`
-	Cable   string `xml:"cable,attr"`
-	Bridged *struct {
-		Name string `xml:"name,attr"`
-	} `xml:"BridgedInterface"`
-	Internal *struct {
-		Name string `xml:"name,attr"`
-	} `xml:"InternalNetwork"`
-	HostOnly *struct {
-		Name string `xml:"name,attr"`
-	} `xml:"HostOnlyInterface"`
-	HostNetwork *struct { // since 7.0
-		Name string `xml:"name,attr"`
-	} `xml:"HostOnlyNetwork"`
-	NATNetwork *struct {
-		Name string `xml:"name,attr"`
-	} `xml:"NATNetwork"`
-	Forwards []struct{} `xml:"NAT>Forwarding"`
-}
-
-func (m vboxMachine) nics() (result []NIC) {
-	for _, a := range m.Hardware.Adapters {
-		if !strings.EqualFold(a.Enabled, "true") {
-			continue
-		}
-		nic := NIC{MAC: a.MAC, Network: natNetwork, Model: a.Type}
-		switch {
-		case a.Cable == "false":
-			nic = nic.unplugged()
-		case a.HostNetwork != nil:
-			nic.Network, nic.Isolated = a.HostNetwork.Name, true
-		case a.Bridged != nil:
-			nic.Network = a.Bridged.Name
-		case a.Internal != nil:
-			nic.Network, nic.Isolated = a.Internal.Name, true
-		case a.HostOnly != nil:
-			nic.Network, nic.Isolated = a.HostOnly.Name, true
-		case a.NATNetwork != nil: // unlike NAT, it joins guests
-			nic.Network = a.NATNetwork.Name
-		default:
-			nic.IsNAT = true
-		}
-		result = append(result, nic)
+func readVBox(root *setting) (g SourceGuest, err error) {
+	m := root.at("Machine")
+	switch {
+	case root.at("MachineEncrypted") != nil:
+		return g, fmt.Errorf("%w: it is encrypted: remove the encryption in VirtualBox first", errBadDescription)
+	case m == nil:
+		return g, fmt.Errorf("%w: it describes no guest", errBadDescription)
+	case m.at("HardDiskAttachments/HardDiskAttachment") != nil:
+		return g, fmt.Errorf("%w: it is from a VirtualBox older than 2.2: open it with a newer version first", errBadDescription)
 	}
-	return result
-}
 
-func parseVBox(d *xml.Decoder, root xml.StartElement) (g SourceGuest, err error) {
-	var file struct {
-		Machine *vboxMachine `xml:"Machine"`
-		Sealed  *struct{}    `xml:"MachineEncrypted"`
-	}
-	if err := d.DecodeElement(&file, &root); err != nil {
-		return g, err
-	}
-	m := file.Machine
-	if m == nil {
-		why := "it describes no guest"
-		if file.Sealed != nil {
-			why = "it is encrypted: remove the encryption in VirtualBox first"
-		}
-		return g, fmt.Errorf("%w: %s", errBadDescription, why)
-	}
-	if err := checkCounts("CPU count", m.Hardware.CPU.Count, "RAMSize", m.Hardware.Memory.MiB); err != nil {
+	cpus, memory := m.take("Hardware/CPU/@count", "Platform/CPU/@count"), m.take("Hardware/Memory/@RAMSize")
+	if err := checkCounts("CPU count", cpus, "RAMSize", memory); err != nil {
 		return g, err
 	}
 	g = SourceGuest{
-		DescriptionFormat: "VirtualBox", Name: m.Name, UUID: strings.Trim(m.UUID, "{}"), OS: m.System,
-		CPUs: max(1, parseCount(m.Hardware.CPU.Count)), Memory: int64(parseCount(m.Hardware.Memory.MiB)) << 20,
-		Firmware: firstNonEmpty(parseFirmware(m.Hardware.Firmware.Type), BIOS), NICs: m.nics(),
+		DescriptionFormat: "VirtualBox", Name: m.take("@name"), OS: m.take("@OSType"),
+		CPUs: max(1, parseCount(cpus)), Memory: int64(parseCount(memory)) << 20,
 	}
-	if len(m.OldDisks) > 0 {
-		return g, fmt.Errorf("%w: it is from a VirtualBox older than 2.2: open it with a newer version first", errBadDescription)
+	g.addVBoxMachine(m)
+
+	g.Firmware = firstNonEmpty(g.Firmware, BIOS)
+	nvram := m.take("Hardware/BIOS/NVRAM/@path", "Hardware/Firmware/NVRAM/@path", "Hardware/NVRAM/@path")
+	if g.Firmware == UEFI {
+		g.Board.Variables = Disk{File: firstNonEmpty(nvram, g.Name+".nvram"), Format: "raw"}
 	}
-	if g.OmittedFeatures = m.omitted(); len(m.Hardware.USB) > 0 {
-		g.OmittedFeatures = append(g.OmittedFeatures, "a USB controller")
-	}
-	if m.Hardware.Audio.Enabled {
-		g.OmittedFeatures = append(g.OmittedFeatures, "a sound card")
-	}
-	if slices.Contains(m.Hardware.Serial, vboxSwitch{true}) {
-		g.OmittedFeatures = append(g.OmittedFeatures, "a serial port")
-	}
-	m.addBoard(&g)
-	err = m.addDisks(&g)
+
+	err = g.addVBoxDisks(m)
 	return g, err
 }
 
-const vboxOldTPM = "v1_2"
+// addVBoxMachine reads what a .vbox file has in common with the copy of it in an OVF.
+func (g *SourceGuest) addVBoxMachine(m *setting) {
+	hardware := m.at("Hardware")
+	g.UUID = strings.Trim(m.take("Hardware/@uuid", "@uuid"), "{}")
+	g.Description = firstNonEmpty(m.take("Description"), g.Description)
+	g.Firmware = firstNonEmpty(g.Firmware, parseFirmware(hardware.take("Firmware/@type")))
+	g.Board.TPM = hardware.takeIf("TrustedPlatformModule/@type", "v2_0", "Host", "Swtpm") || g.Board.TPM
+	g.HasTablet = hardware.takeIf("HID/@Pointing", "USBTablet")
 
-// addBoard sets g.Board. Only the .nvram file, in VirtualBox's own format, says whether Secure Boot is on.
-func (m vboxMachine) addBoard(g *SourceGuest) {
-	kind := m.Hardware.TPM.Type
-	g.Board.TPM = kind != "" && kind != vboxOldTPM && !strings.EqualFold(kind, "None")
+	clock := m.take("Hardware/RTC/@localOrUTC", "Platform/RTC/@localOrUTC")
+	g.RTCUsesUTC = clock == "UTC"
+	g.RTCUsesLocalTime = clock == "local"
+
+	for _, adapter := range enabled(hardware.all("Network/Adapter")) {
+		g.addVBoxNIC(adapter)
+	}
+	for _, port := range enabled(hardware.all("UART/Port")) {
+		mode, hostDevice := port.peek("@hostMode"), ""
+		if mode == "HostDevice" {
+			hostDevice = port.peek("@path")
+		}
+		g.addSerialPort(port, isOneOf(port.peek("@IOBase"), "0x3f8") && mode != "TCP", hostDevice)
+	}
+	for _, port := range enabled(hardware.all("LPT/Port")) {
+		g.omit(port, omittedParallel)
+	}
+	for _, controller := range enabled(hardware.all("USBController")) {
+		g.omit(controller, omittedUSB)
+	}
+	for _, card := range enabled(hardware.all("AudioAdapter")) {
+		g.omit(card, omittedSound)
+	}
+
+	for _, item := range m.all("ExtraData/ExtraDataItem") {
+		name := item.peek("@name")
+		if !strings.HasPrefix(name, "GUI/") { // those place the window
+			g.OtherSettings = append(g.OtherSettings, fmt.Sprintf("%.100s", name))
+		}
+		item.dismiss()
+	}
 }
 
-// omitted lists the VirtualBox features that are not imported. It leaves out devices that an OVF
-// lists as hardware items, such as USB controllers, so that an OVF import does not report them
-// twice.
-func (m vboxMachine) omitted() (features []string) {
-	if m.Hardware.TPM.Type == vboxOldTPM {
-		features = append(features, omittedOldTPM)
+// enabled returns the devices that the guest has, and dismisses the others.
+func enabled(devices []*setting) (present []*setting) {
+	for _, device := range devices {
+		if device.takeIf("@enabled", "true") {
+			present = append(present, device)
+		} else {
+			device.dismiss()
+		}
 	}
-	if slices.ContainsFunc(m.Hardware.Adapters, func(a vboxAdapter) bool { return len(a.Forwards) > 0 }) {
-		features = append(features, "forwarded ports")
-	}
-	if len(m.Hardware.Shared) > 0 {
-		features = append(features, "shared folders")
-	}
-	if len(m.Snapshots) > 0 {
-		features = append(features, omittedSnapshots)
-	}
-	if m.State != "" {
-		features = append(features, omittedMemory)
-	}
-	return features
+	return present
 }
 
-// addDisks adds the disks of the machine's current state to g.
-func (m vboxMachine) addDisks(g *SourceGuest) error {
+// addVBoxNIC treats an adapter that is attached to nothing as disconnected.
+func (g *SourceGuest) addVBoxNIC(adapter *setting) {
+	nic := NIC{MAC: adapter.take("@MACAddress"), Model: adapter.take("@type")}
+	isolated := adapter.take("HostOnlyNetwork/@name", "InternalNetwork/@name", "HostOnlyInterface/@name")
+	nic.Isolated = isolated != ""
+	nic.Network = firstNonEmpty(isolated, adapter.take("BridgedInterface/@name", "NATNetwork/@name")) // unlike NAT, a NAT network joins guests
+	if nic.Network == "" && adapter.takePresence("NAT") {
+		nic.Network, nic.IsNAT = natNetwork, true
+	}
+	g.addNIC(nic, adapter.takeIf("@cable", "false") || nic.Network == "")
+}
+
+// vboxControllers returns the disk controllers, which are part of the hardware since VirtualBox 7.0.
+func vboxControllers(m *setting) []*setting {
+	return slices.Concat(m.all("Hardware/StorageControllers/StorageController"), m.all("StorageControllers/StorageController"))
+}
+
+// addVBoxDisks adds the disks of the machine's current state.
+func (g *SourceGuest) addVBoxDisks(m *setting) error {
 	registry := vboxRegistry{}
-	registry.add(m.HardDisks, nil)
-	controllers := slices.Concat(m.Hardware.Controllers, m.Controllers)
-	rank := func(c vboxController) int { // VirtualBox's BIOS looks for disks in this order
-		return slices.Index([]string{"ide", "sata", "scsi", "nvme"}, vboxBus(c.Type))
+	registry.add(m.all("MediaRegistry/HardDisks/HardDisk"), nil)
+
+	controllers := vboxControllers(m)
+	rank := func(c *setting) int { // VirtualBox's BIOS looks for disks in this order
+		return slices.Index([]string{"ide", "sata", "scsi", "nvme"}, vboxBus(c))
 	}
-	slices.SortStableFunc(controllers, func(a, b vboxController) int { return rank(a) - rank(b) })
+	slices.SortStableFunc(controllers, func(a, b *setting) int { return rank(a) - rank(b) })
+
 	for _, c := range controllers {
-		slices.SortStableFunc(c.Devices, func(a, b vboxDevice) int {
-			return cmp.Or(parseCount(a.Port)-parseCount(b.Port), parseCount(a.Device)-parseCount(b.Device))
-		})
-		for _, device := range c.Devices {
-			switch device.Type {
-			case "HardDisk":
-				if len(g.Disks) == maxDevices {
-					return errTooManyDevices
-				}
-				d, err := registry.disk(g, device.Image.UUID)
+		port := func(device *setting) int { return parseCount(device.peek("@port")) }
+		unit := func(device *setting) int { return parseCount(device.peek("@device")) }
+		devices := c.all("AttachedDevice")
+		slices.SortStableFunc(devices, func(a, b *setting) int { return cmp.Or(port(a)-port(b), unit(a)-unit(b)) })
+
+		for _, device := range devices {
+			switch {
+			case device.takeIf("@type", "DVD"):
+				g.omit(device, omittedCDROM)
+			case device.takeIf("@type", "Floppy"):
+				g.omit(device, omittedFloppy)
+			case len(g.Disks) == maxDevices:
+				return errTooManyDevices
+			case device.takeIf("@type", "HardDisk"):
+				d, err := registry.disk(g, device.take("Image/@uuid"))
 				if err != nil {
 					return err
 				}
-				d.Bus = vboxBus(c.Type)
-				d.Slot = fmt.Sprintf("%s%d:%d", d.Bus, parseCount(device.Port), parseCount(device.Device))
+				d.Bus = vboxBus(c)
+				d.Slot = fmt.Sprintf("%s%d:%d", d.Bus, port(device), unit(device))
 				g.Disks = append(g.Disks, d)
-			case "DVD":
-				g.OmittedFeatures = append(g.OmittedFeatures, "a CD-ROM drive")
-			case "Floppy":
-				g.OmittedFeatures = append(g.OmittedFeatures, "a floppy drive")
 			}
 		}
 	}
@@ -232,7 +155,7 @@ func (m vboxMachine) addDisks(g *SourceGuest) error {
 type vboxRegistry map[string]*vboxImage
 
 type vboxImage struct {
-	*vboxMedium
+	*setting
 	parent    *vboxImage
 	encrypted bool
 }
@@ -240,14 +163,12 @@ type vboxImage struct {
 // maxSnapshots limits the length of a chain of differencing images.
 const maxSnapshots = 64
 
-func (r vboxRegistry) add(list []vboxMedium, parent *vboxImage) {
-	for i := range list {
-		image := &vboxImage{vboxMedium: &list[i], parent: parent}
-		for _, p := range image.Properties {
-			image.encrypted = image.encrypted || p.Name == "CRYPT/KeyStore"
-		}
-		r[strings.ToLower(image.UUID)] = image
-		r.add(image.Others, image)
+func (r vboxRegistry) add(media []*setting, parent *vboxImage) {
+	for _, medium := range media {
+		image := &vboxImage{setting: medium, parent: parent}
+		image.encrypted = slices.ContainsFunc(medium.all("Property"), func(p *setting) bool { return p.peek("@name") == "CRYPT/KeyStore" })
+		r[strings.ToLower(medium.peek("@uuid"))] = image
+		r.add(medium.all("HardDisk"), image)
 	}
 }
 
@@ -257,27 +178,35 @@ func (r vboxRegistry) disk(g *SourceGuest, uuid string) (d Disk, err error) {
 	if top == nil {
 		return d, fmt.Errorf("%w: the guest refers to a disk %.60q that is not defined; export a linked clone as an OVA", errBadDescription, uuid)
 	}
-	d.File = top.File
+
+	d.File = top.take("@location")
 	for image := top; image != nil; image = image.parent {
+		file := image.take("@location")
 		switch {
 		case image.encrypted:
-			return d, fmt.Errorf("%w: disk %.80q is encrypted: remove the encryption in VirtualBox first", errBadDescription, image.File)
-		case image.File == "" || strings.EqualFold(image.Format, "iSCSI"):
+			return d, fmt.Errorf("%w: disk %.80q is encrypted: remove the encryption in VirtualBox first", errBadDescription, file)
+		case file == "" || isOneOf(image.peek("@format"), "iSCSI"):
 			return d, fmt.Errorf("%w: disk %.60q is not in a file", errBadDescription, uuid)
 		case len(d.Parents) == maxSnapshots:
 			return d, fmt.Errorf("%w: disk %.80q has more than %d snapshots: remove some in VirtualBox first", errBadDescription, d.File, maxSnapshots)
 		case image != top:
-			d.Parents = append(d.Parents, image.File)
+			d.Parents = append(d.Parents, file)
 		}
-		if image.Type == "Immutable" {
-			g.OmittedFeatures = append(g.OmittedFeatures, "a disk's non-persistent mode")
+
+		switch image.peek("@type") {
+		case "Immutable":
+			g.OmittedFeatures = append(g.OmittedFeatures, omittedNonPersistent)
+		case "Readonly":
+			g.OmittedFeatures = append(g.OmittedFeatures, omittedReadOnly)
+		case "Shareable":
+			g.OmittedFeatures = append(g.OmittedFeatures, "the sharing of a disk with other guests")
 		}
 	}
 	return d, nil
 }
 
-func vboxBus(controller string) string {
-	switch controller {
+func vboxBus(controller *setting) string {
+	switch controller.peek("@type") {
 	case "AHCI":
 		return "sata"
 	case "PIIX3", "PIIX4", "ICH6":
@@ -286,4 +215,20 @@ func vboxBus(controller string) string {
 		return "nvme"
 	}
 	return "scsi" // includes virtio-scsi, which needs another driver than virtio-blk
+}
+
+// VariableStoreIn returns the UEFI variables in the file that Board.Variables names. Once a guest has a TPM, VirtualBox packs them
+// into a tar archive together with its state.
+func VariableStoreIn(content []byte) []byte {
+	archive := tar.NewReader(bytes.NewReader(content))
+	for {
+		header, err := archive.Next()
+		if err != nil {
+			return content
+		}
+		if header.Name == "efi/nvram" {
+			store, _ := io.ReadAll(io.LimitReader(archive, int64(len(content)))) // the reader of the store reports one that is cut short
+			return store
+		}
+	}
 }

@@ -3,7 +3,6 @@ package convert
 import (
 	"fmt"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -11,141 +10,169 @@ import (
 	"vmctl/vm/parse"
 )
 
+// vmxRoot is the parent of VMware's keys.
+const vmxRoot = "vmx"
+
 var (
-	vmxLine   = regexp.MustCompile(`^\s*([A-Za-z0-9_.:-]+)\s*=\s*(?:"(.*)"|([^"\s#]+))\s*(?:#[^"]*)?$`)
-	vmxDisk   = regexp.MustCompile(`^(scsi|sata|ide|nvme)(\d+):(\d+)\.filename$`)
-	vmxNIC    = regexp.MustCompile(`^ethernet(\d+)\.present$`)
-	vmxDevice = regexp.MustCompile(`^([a-z_]+)\d*\.present$`)
+	vmxLine   = regexp.MustCompile(`^\s*([A-Za-z0-9_.:*-]+)\s*=\s*(?:"(.*)"|([^"\s#]+))\s*(?:#[^"]*)?$`)
+	vmxDrive  = regexp.MustCompile(`^((scsi|sata|ide|nvme)\d+):\d+$`)
 	vmxDelta  = regexp.MustCompile(`-\d{6}\.vmdk$`)
 	vmxEscape = regexp.MustCompile(`\|[0-9A-Fa-f]{2}`)
 )
 
-// vmxOmitted describes the devices that are not imported, by key prefix.
+// vmxOmitted describes the devices that are not imported. They exist only with present = "TRUE".
 var vmxOmitted = map[string]string{
-	"usb":          "a USB controller",
-	"usb_xhci":     "a USB controller",
-	"sound":        "a sound card",
-	"floppy":       "a floppy drive",
-	"serial":       "a serial port",
-	"parallel":     "a parallel port",
-	"pcipassthru":  "a passed-through host device",
-	"sharedfolder": "a shared folder",
-	"nvdimm":       "persistent memory",
-	"vwdt":         "a watchdog",
+	"usb":           omittedUSB,
+	"usb_xhci":      omittedUSB,
+	"sound":         omittedSound,
+	"floppy0":       omittedFloppy,
+	"parallel0":     omittedParallel,
+	"pcipassthru0":  omittedHostDevice,
+	"sharedfolder0": omittedSharedDirectory,
+	"nvdimm0":       "persistent memory",
+	"vwdt":          omittedWatchdog,
 }
 
-// vmxValues parses VMware's key = "value" lines in the code page that the file declares. Keys are
+// parseVMX parses VMware's key = "value" lines in the code page that the file declares. Keys are
 // case-insensitive and are returned in lower case.
-func vmxValues(data []byte) (map[string]string, error) {
+func parseVMX(data []byte) (*setting, error) {
 	codePage := parse.DeclaredVMwareCodePage(data)
 	data, err := parse.CodePageToUTF8(codePage, data)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", errBadDescription, err)
+		return nil, err
 	}
-	values := map[string]string{}
-	for line := range strings.Lines(string(data)) {
+
+	root := &setting{name: vmxRoot, hasKeys: true}
+	for i, line := range strings.Split(string(data), "\n") {
 		m := vmxLine.FindStringSubmatch(line)
-		if m == nil {
-			continue
+		switch {
+		case m != nil:
+			root.set(strings.ToLower(m[1]), unescapeVMX(m[2]+m[3], codePage))
+		case !strings.HasPrefix(strings.TrimSpace(line), "#"):
+			root.setUnreadableLine(i, line)
 		}
-		value := vmxEscape.ReplaceAllStringFunc(m[2]+m[3], func(code string) string {
-			b, _ := strconv.ParseUint(code[1:], 16, 8)
-			return string([]byte{byte(b)})
-		})
-		if !utf8.ValidString(value) { // escaped bytes are in the code page too
-			if decoded, err := parse.CodePageToUTF8(codePage, []byte(value)); err == nil {
-				value = string(decoded)
-			}
-		}
-		values[strings.ToLower(m[1])] = value
 	}
-	return values, nil
+	return root, nil
 }
 
-func parseVMX(data []byte) (g SourceGuest, err error) {
-	values, err := vmxValues(data)
-	if err != nil {
-		return g, err
+func unescapeVMX(text, codePage string) string {
+	value := vmxEscape.ReplaceAllStringFunc(text, func(code string) string {
+		b, _ := strconv.ParseUint(code[1:], 16, 8)
+		return string([]byte{byte(b)})
+	})
+	if !utf8.ValidString(value) { // escaped bytes are in the code page too
+		if decoded, err := parse.CodePageToUTF8(codePage, []byte(value)); err == nil {
+			return string(decoded)
+		}
 	}
-	if values["virtualhw.version"] == "" && values["config.version"] == "" {
+	return value
+}
+
+func readVMX(vmx *setting) (g SourceGuest, err error) {
+	if vmx.peek("virtualhw/version") == "" && vmx.peek("config/version") == "" {
 		return g, fmt.Errorf("%w: it is not a VMware .vmx file, or it is encrypted", errBadDescription)
 	}
-	on := func(key string) bool { return strings.EqualFold(values[key], "true") }
-	if err := checkCounts("numvcpus", values["numvcpus"], "memsize", values["memsize"]); err != nil {
+	cpus, memory := vmx.take("numvcpus"), vmx.take("memsize")
+	if err := checkCounts("numvcpus", cpus, "memsize", memory); err != nil {
 		return g, err
 	}
+
 	g = SourceGuest{
-		DescriptionFormat: "VMware", Name: values["displayname"], OS: values["guestos"], CPUs: max(1, parseCount(values["numvcpus"])),
-		Memory: int64(parseCount(firstNonEmpty(values["memsize"], "256"))) << 20, Firmware: firstNonEmpty(parseFirmware(values["firmware"]), BIOS),
-		IsTemplate:    on("templatevm"),
-		Board:         Board{SecureBoot: on("uefi.secureboot.enabled"), TPM: on("vtpm.present"), GenerationID: values["vm.genid"] != ""},
-		OtherSettings: otherVMwareSettings(values),
+		DescriptionFormat: "VMware", Name: vmx.take("displayname"), Description: vmx.take("annotation"), OS: vmx.take("guestos"),
+		CPUs: max(1, parseCount(cpus)), Memory: int64(parseCount(firstNonEmpty(memory, "256"))) << 20, IsTemplate: vmx.takeIf("templatevm", "true"),
 	}
-	if id := strings.NewReplacer(" ", "", "-", "").Replace(values["uuid.bios"]); len(id) == 32 {
-		g.UUID = strings.ToLower(strings.Join([]string{id[:8], id[8:12], id[12:16], id[16:20], id[20:]}, "-"))
-	}
-	snapshots := false
-	for _, key := range naturalSortedKeys(values) {
-		if m := vmxNIC.FindStringSubmatch(key); m != nil && on(key) {
-			prefix := "ethernet" + m[1]
-			nic := NIC{
-				MAC:     firstNonEmpty(values[prefix+".address"], values[prefix+".generatedaddress"]),
-				Network: vmxNetwork(values, prefix),
-				IsNAT:   values[prefix+".connectiontype"] == "nat",
-				Model:   values[prefix+".virtualdev"],
-			}
-			nic.Isolated = slices.Contains([]string{"hostonly", "pvn"}, values[prefix+".connectiontype"])
-			if strings.EqualFold(values[prefix+".startconnected"], "false") {
-				nic = nic.unplugged()
-			}
-			g.NICs = append(g.NICs, nic)
-		}
-		if m := vmxDevice.FindStringSubmatch(key); m != nil && on(key) && vmxOmitted[m[1]] != "" {
-			g.OmittedFeatures = append(g.OmittedFeatures, vmxOmitted[m[1]])
-		}
-		m := vmxDisk.FindStringSubmatch(key)
-		if m == nil {
-			continue
-		}
-		device := strings.TrimSuffix(key, ".filename")
-		kind := strings.ToLower(values[device+".devicetype"])
-		switch {
-		case strings.EqualFold(values[device+".present"], "false"), strings.EqualFold(values[m[1]+m[2]+".present"], "false"):
-		case strings.Contains(kind, "passthru"):
-			g.OmittedFeatures = append(g.OmittedFeatures, "a passed-through host device")
-		case strings.Contains(kind, "cdrom") || values[key] == "auto detect" || strings.HasSuffix(strings.ToLower(values[key]), ".iso"):
-			g.OmittedFeatures = append(g.OmittedFeatures, "a CD-ROM drive")
-		case kind == "rawdisk":
-			return g, fmt.Errorf("%w: %s is a raw disk of the source host", errBadDescription, device)
-		default:
-			g.Disks = append(g.Disks, Disk{File: values[key], Bus: m[1], Slot: device})
-			snapshots = snapshots || vmxDelta.MatchString(values[key])
-			if strings.Contains(values[device+".mode"], "nonpersistent") {
-				g.OmittedFeatures = append(g.OmittedFeatures, "a disk's non-persistent mode")
-			}
+	g.dismissIfOneSocket(vmx.at("cpuid/corespersocket"))
+	g.addVMwareBoard(vmx)
+	g.Firmware = firstNonEmpty(g.Firmware, BIOS)
+
+	for device := range vmx.inNaturalOrder() {
+		if err := g.addVMXDevice(vmx, device); err != nil {
+			return g, err
 		}
 	}
-	// Without an explicit boot order, assume that the guest was installed on VMware's default
-	// controller.
-	g.bootFrom(append(strings.Split(strings.ReplaceAll(strings.ToLower(values["bios.hddorder"]), " ", ""), ","), "scsi0:0", "nvme0:0")...)
-	if snapshots {
-		g.OmittedFeatures = append(g.OmittedFeatures, omittedSnapshots)
+
+	// Without an explicit boot order, assume that the guest was installed on VMware's default controller.
+	g.bootFrom(append(parse.List(strings.ToLower(vmx.take("bios/hddorder"))), "scsi0:0", "nvme0:0")...)
+	for _, d := range g.Disks {
+		if vmxDelta.MatchString(d.File) {
+			g.OmittedFeatures = append(g.OmittedFeatures, omittedSnapshots)
+			break
+		}
 	}
-	if values["checkpoint.vmstate"] != "" {
-		g.OmittedFeatures = append(g.OmittedFeatures, omittedMemory)
-	}
-	slices.Sort(g.OmittedFeatures)
 	return g, nil
 }
 
-// vmxNetwork returns the port group of a standard or a distributed switch, or the network of VMware Workstation.
-func vmxNetwork(values map[string]string, nic string) string {
-	switch kind := values[nic+".connectiontype"]; kind {
-	case "pvn":
-		return firstNonEmpty(values[nic+".pvnid"], kind)
-	case "custom":
-		return firstNonEmpty(values[nic+".vnet"], values[nic+".networkname"], kind)
-	default:
-		return firstNonEmpty(values[nic+".dvs.portgroupid"], values[nic+".networkname"], kind, "bridged")
+// addVMwareBoard reads the keys that an OVF can have too, some of them by another name.
+func (g *SourceGuest) addVMwareBoard(vmx *setting) {
+	g.Firmware = parseFirmware(vmx.take("firmware"))
+	g.Board.SecureBoot = vmx.takeIf("uefi/secureboot/enabled", "true") || vmx.takeIf("bootoptions/efisecurebootenabled", "true")
+	g.Board.GenerationID = vmx.take("vm/genid") != "" || vmx.takeIf("vmgencounter/enable", "true")
+
+	g.UUID = vmx.take("uuid/bios", "uuid")
+	if id := strings.NewReplacer(" ", "", "-", "").Replace(g.UUID); len(id) == 32 {
+		g.UUID = strings.ToLower(strings.Join([]string{id[:8], id[8:12], id[12:16], id[16:20], id[20:]}, "-"))
 	}
+}
+
+// addVMXDevice adds what the keys below one name describe, if that is a device.
+func (g *SourceGuest) addVMXDevice(vmx, device *setting) error {
+	kind := withoutNumbers(device.name)
+	drive := vmxDrive.FindStringSubmatch(device.name)
+	needsPresent := vmxOmitted[kind] != "" || isOneOf(kind, "ethernet0", "serial0", "vtpm")
+	switch {
+	case isOneOf(device.peek("present"), "false"), needsPresent && !device.takeIf("present", "true"):
+		device.dismiss()
+	case drive != nil && isOneOf(vmx.at(drive[1]).peek("present"), "false"): // its controller is absent
+		device.dismiss()
+	case drive != nil:
+		return g.addVMXDrive(device, drive[2])
+	case kind == "ethernet0":
+		g.addVMXNIC(device)
+	case kind == "serial0":
+		backend, hostDevice := firstNonEmpty(device.peek("filetype"), "device"), ""
+		if isOneOf(backend, "device") {
+			hostDevice = firstNonEmpty(device.peek("filename"), "auto detect")
+		}
+		g.addSerialPort(device, device.name == "serial0" && isOneOf(backend, "file", "pipe"), hostDevice)
+	case kind == "vtpm":
+		g.Board.TPM = true
+		device.dismiss() // the rest is its state, whose loss the import notes
+	case vmxOmitted[kind] != "":
+		g.omit(device, vmxOmitted[kind])
+	}
+	return nil
+}
+
+func (g *SourceGuest) addVMXDrive(drive *setting, bus string) error {
+	kind, file := strings.ToLower(drive.peek("devicetype")), drive.take("filename")
+	switch {
+	case strings.Contains(kind, "passthru"):
+		g.omit(drive, omittedHostDevice)
+	case strings.Contains(kind, "cdrom") || file == "auto detect" || strings.HasSuffix(strings.ToLower(file), ".iso"):
+		g.omit(drive, omittedCDROM)
+	case kind == "rawdisk":
+		return fmt.Errorf("%w: %s is a raw disk of the source host", errBadDescription, drive.name)
+	case file != "":
+		g.Disks = append(g.Disks, Disk{File: file, Bus: bus, Slot: drive.name})
+	}
+	return nil
+}
+
+// addVMXNIC finds the port group of a standard or a distributed switch, or the network of VMware Workstation.
+func (g *SourceGuest) addVMXNIC(device *setting) {
+	nic := NIC{MAC: device.take("address", "generatedaddress"), Model: device.take("virtualdev")}
+	kind := firstNonEmpty(strings.ToLower(device.peek("connectiontype")), "bridged")
+	switch {
+	case device.takeIf("connectiontype", "pvn"):
+		nic.Network = device.take("pvnid")
+	case device.takeIf("connectiontype", "custom"):
+		nic.Network = device.take("vnet", "networkname")
+	default:
+		nic.Network = device.take("dvs/portgroupid", "networkname", "opaquenetwork/id")
+	}
+
+	nic.Network = firstNonEmpty(nic.Network, kind)
+	nic.IsNAT = device.takeIf("connectiontype", "nat")
+	nic.Isolated = device.takeIf("connectiontype", "hostonly", "pvn")
+	g.addNIC(nic, device.takeIf("startconnected", "false"))
 }

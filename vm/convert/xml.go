@@ -4,9 +4,9 @@ import (
 	stdbytes "bytes"
 	"encoding/xml"
 	"errors"
-	"fmt"
 	"io"
 	"regexp"
+	"strings"
 
 	"vmctl/vm/parse"
 )
@@ -28,42 +28,63 @@ func newXMLDecoder(text []byte) *xml.Decoder {
 	return d
 }
 
-// parseXML selects the format by the root element.
-func parseXML(data []byte, selector string) (g SourceGuest, err error) {
-	data, err = parse.CodePageToUTF8(declaredXMLCodePage(data), data)
+// maxXMLDepth is far more than a tree of VirtualBox's snapshots needs.
+const maxXMLDepth = 1000
+
+// parseXML returns the root element. Names lose their namespace, because namespaces differ between the dialects of OVF.
+func parseXML(data []byte) (*setting, error) {
+	data, err := parse.CodePageToUTF8(declaredXMLCodePage(data), data)
 	if err != nil {
-		return g, fmt.Errorf("%w: %w", errBadDescription, err)
+		return nil, err
 	}
 
-	d := newXMLDecoder(data)
+	decoder := newXMLDecoder(data)
 	for {
-		token, err := d.Token()
+		token, err := decoder.Token()
 		if errors.Is(err, io.EOF) {
-			return g, fmt.Errorf("%w: it is empty", errBadDescription)
+			return nil, errors.New("it is empty")
 		}
 		if err != nil {
-			return g, fmt.Errorf("%w: %w", errBadDescription, err)
+			return nil, err
 		}
-		root, ok := token.(xml.StartElement)
-		if !ok {
-			continue
+		if start, ok := token.(xml.StartElement); ok {
+			return parseElement(decoder, start, 1)
 		}
-		switch root.Name.Local {
-		case "Envelope":
-			g, err = parseOVF(d, root, selector)
-		case "domain":
-			g, err = parseLibvirt(d, root)
-		case "VirtualBox":
-			g, err = parseVBox(d, root)
-		default:
-			return g, fmt.Errorf("%w: it begins with <%.40s>; expected Envelope (OVF), domain (libvirt) or VirtualBox", errBadDescription, root.Name.Local)
+	}
+}
+
+func parseElement(decoder *xml.Decoder, start xml.StartElement, depth int) (*setting, error) {
+	if depth > maxXMLDepth {
+		line, _ := decoder.InputPos()
+		return nil, &xml.SyntaxError{Msg: "elements are nested too deeply", Line: line}
+	}
+
+	element := &setting{name: start.Name.Local, isElement: true}
+	for _, a := range start.Attr {
+		if a.Name.Space != "xmlns" && a.Name.Local != "xmlns" {
+			element.add(&setting{name: "@" + a.Name.Local, value: strings.TrimSpace(a.Value)})
 		}
-		if err != nil && !errors.Is(err, errBadDescription) {
-			err = fmt.Errorf("%w: %w", errBadDescription, err)
+	}
+
+	var text []byte
+	for {
+		token, err := decoder.Token()
+		if err != nil {
+			return nil, err
 		}
-		if err == nil {
-			g.OtherSettings = append(g.OtherSettings, otherXMLSettings(data)...)
+
+		switch token := token.(type) {
+		case xml.CharData:
+			text = append(text, token...)
+		case xml.StartElement:
+			child, err := parseElement(decoder, token, depth+1)
+			if err != nil {
+				return nil, err
+			}
+			element.add(child)
+		case xml.EndElement:
+			element.value = strings.TrimSpace(string(text))
+			return element, nil
 		}
-		return g, err
 	}
 }

@@ -53,6 +53,23 @@ func (b importedBoard) backupTarget(drive string) io.WriterAt {
 	return nil
 }
 
+// detectFirmware chooses UEFI if the source names no firmware, and no BIOS could boot its disk. It reports whether it did. A
+// disk that is still compressed tells nothing.
+func (c *importJob) detectFirmware(ctx context.Context) bool {
+	if c.guest.Firmware != "" || len(c.guest.Disks) == 0 || c.guest.Disks[c.guest.BootDisk].File == "" {
+		return false
+	}
+
+	source, err := c.set.ResolveDisk(c.guest.Disks[c.guest.BootDisk]) // inspectDisks reports an error
+	if err != nil || !(disk.UntrustedImageConverter{Path: c.hardware.Host.QEMUImg}).NeedsUEFI(ctx, source) {
+		return false
+	}
+
+	c.guest.Firmware, c.work.Foreign.Firmware = convert.UEFI, convert.UEFI
+	c.note("it gets UEFI, because its disk has a boot partition only for that")
+	return true
+}
+
 // planBoard decides on Secure Boot, the TPM and the VM generation ID, and notes which of their state is lost.
 func (c *importJob) planBoard(ctx context.Context) {
 	if c.guest.Firmware == convert.UEFI {
@@ -74,6 +91,7 @@ func (c *importJob) planVariables(ctx context.Context) {
 	secureBoot := c.guest.Board.SecureBoot
 	store, err := c.readBoardState(ctx, c.guest.Board.Variables)
 	if err == nil && !c.readsBackup() {
+		store = convert.VariableStoreIn(store)
 		_, err = vm.ImportedFlash(store, vm.HasPlatformKey(store))
 		if err == nil {
 			secureBoot = vm.HasPlatformKey(store)

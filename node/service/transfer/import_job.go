@@ -35,6 +35,7 @@ type importJob struct {
 	sizes     []int64
 	nics      []specs.NIC
 	board     importedBoard
+	kept      []func(*specs.Spec) // each applies one optional setting of the source
 	noted     map[string]bool
 	work      api.ImportExportProgress
 }
@@ -74,14 +75,20 @@ func (c *importJob) plan(ctx context.Context) error {
 	}
 	c.planNICs()
 	c.noteNetworks()
-	c.listOtherSettings()
+	c.detectFirmware(ctx)
 	c.planBoard(ctx)
 	if err := c.inspectDisks(ctx); err != nil {
 		return err
 	}
+	if err := c.validateSpec(); err != nil {
+		return err
+	}
+
+	c.keepSettings()
+	c.listOtherSettings()
 	c.noteHardware()
 	c.noteChanges()
-	return c.validateSpec()
+	return nil
 }
 
 // validateSpec fails if the guest's spec is invalid on this host.
@@ -120,21 +127,6 @@ func (c *importJob) noteHardware() {
 	if slices.ContainsFunc(c.spec().Disks, func(d specs.Disk) bool { return d.Bus == specs.BusSATA }) {
 		c.note("its disks use SATA, which all but cloud kernels support; if it has virtio drivers, `vmctl vm set %s --bus virtio` makes them faster", c.work.VM)
 	}
-}
-
-// listOtherSettings adds the settings for which vmctl has only the source's name to what is left out.
-func (c *importJob) listOtherSettings() {
-	const maxListed = 200
-	names := c.guest.OtherSettings
-	if len(names) == 0 {
-		return
-	}
-
-	text := fmt.Sprintf("the settings %.80q", names[:min(len(names), maxListed)])
-	if len(names) > maxListed {
-		text += fmt.Sprintf(" and %d more", len(names)-maxListed)
-	}
-	c.work.Foreign.Left = append(c.work.Foreign.Left, text)
 }
 
 // inspectDisks determines the format and size of each disk. A disk that is still compressed cannot
@@ -227,6 +219,9 @@ func (c *importJob) spec() specs.Spec {
 		s.Boot = []string{f.Disks[c.guest.BootDisk].Name}
 	}
 	s.NICs, s.AllowIn, s.AllowOut = slices.Clone(c.nics), f.AllowIn, f.AllowOut
+	for _, apply := range c.kept {
+		apply(&s)
+	}
 	return s
 }
 

@@ -63,9 +63,8 @@ func (c *importJob) inspect(ctx context.Context) (err error) {
 	}
 	if descriptor == "" {
 		c.guest = convert.SourceGuest{DescriptionFormat: "a disk", Disks: []convert.Disk{{File: c.set.StandaloneDiskName()}}, NICs: []convert.NIC{{IsNAT: true}}}
-		source, err := c.set.ResolveDisk(c.guest.Disks[0]) // plan reports an error
-		if err == nil && (disk.UntrustedImageConverter{Path: c.hardware.Host.QEMUImg}).NeedsUEFI(ctx, source) {
-			c.guest.Firmware = convert.UEFI
+		if c.set.HyperVSettings != "" {
+			c.guest.OmittedFeatures = []string{fmt.Sprintf("Hyper-V's settings in %.200q, such as its CPUs, memory and NICs", c.set.HyperVSettings)}
 		}
 	} else {
 		if _, err := c.set.VerifyManifest(ctx, descriptor); err != nil {
@@ -119,6 +118,9 @@ func (c *importJob) unpack(ctx context.Context) (err error) {
 	// The client has already printed the import notes. Notes that arise from inspecting the
 	// unpacked disks are therefore sent as warnings.
 	printed := len(c.work.Foreign.Notes)
+	if c.detectFirmware(ctx) {
+		c.planVariables(ctx)
+	}
 	err = c.inspectDisks(ctx)
 	c.work.Warnings = append(c.work.Warnings, c.work.Foreign.Notes[printed:]...)
 	return err
