@@ -49,7 +49,9 @@ func (m *Machine) SaveDevices(ctx context.Context) ([]byte, error) {
 		}
 		m.devices.predicted = true
 	}
+	resumeTPMHold := m.suspendTPMHold()
 	state, err := m.devices.file.Save(ctx, m.devices.buffer)
+	resumeTPMHold(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -68,6 +68,7 @@ type Machine struct {
 	filters  nicFilters
 
 	writeThrough writeThroughState
+	readTPMDisk  atomic.Pointer[func() ([]byte, error)] // set by HoldTPMResponses
 
 	broadcaster    eventBroadcaster[Event]
 	exclusive      chan struct{} // the lock of WithRunStateLock: receive to lock, send to unlock

@@ -70,6 +70,9 @@ func tpmRelayConfig(r StartRequest) *tpmrelay.Config {
 		SwtpmSocket:  r.Layout.TPMSocket(),
 		WorkingState: r.Layout.tpmWorkingDir().statePath(),
 		DurableState: r.Layout.TPMStateDir().statePath(),
+
+		ReplicatedState: r.Layout.TPMStateDir().storedPath(),
+		HoldMarker:      r.Layout.tpmHoldMarker(),
 	}
 }
 

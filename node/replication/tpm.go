@@ -14,8 +14,7 @@ import (
 	"vmctl/vm/specs"
 )
 
-// tpmSaveInterval is how often the TPM state is saved, and thus how much of it the replica can lack
-// after a power failure.
+// tpmSaveInterval is how often the TPM state is saved. A protected guest's commits to its TPM wait for that.
 const tpmSaveInterval = 100 * time.Millisecond
 
 // tpmSaveTimeout limits the saving of the TPM state of a stopped guest.
@@ -33,13 +32,16 @@ func (s *tpmSaver) PersistTPM(ctx context.Context, m *state.Machine) {
 		return
 	}
 	failed := false
-	task.Every(ctx, tpmSaveInterval, func() {
+	save := func() {
 		err := s.saveTPM(ctx, m)
 		if err != nil && !failed && !m.IsCausedByQEMUExit(ctx, err) && ctx.Err() == nil {
 			s.reportUnsavedTPM(err)
 		}
 		failed = err != nil
-	})
+	}
+
+	save()
+	task.Every(ctx, tpmSaveInterval, save)
 }
 
 func (s *tpmSaver) saveTPM(ctx context.Context, m *state.Machine) error {
@@ -47,7 +49,11 @@ func (s *tpmSaver) saveTPM(ctx context.Context, m *state.Machine) error {
 	if !ok {
 		return nil
 	}
-	return vm.FirmwareTPMAndCDROMs{Machine: m.Machine}.SaveTPMState(ctx, func() ([]byte, error) { return s.readTPMDisk(ctx, d) })
+
+	tpm := vm.FirmwareTPMAndCDROMs{Machine: m.Machine}
+	read := func() ([]byte, error) { return s.readTPMDisk(ctx, d) }
+	isProtected := s.guest.Spec().Protection.Level != specs.ProtectNone
+	return errors.Join(tpm.HoldTPMResponses(ctx, isProtected, read), tpm.SaveTPMState(ctx, read))
 }
 
 // SaveTPMAfterExit saves the last changes of the TPM after its QEMU has exited, so that a backup or a

@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 )
@@ -19,6 +20,9 @@ type Config struct {
 	SwtpmSocket  string `json:"swtpm_socket"`  // swtpm's control socket; it must exist when QEMU connects
 	WorkingState string `json:"working_state"` // swtpm's permanent state, in an empty directory in memory
 	DurableState string `json:"durable_state"` // its copy on the drive
+	// ReplicatedState ends with the state that the agent has replicated last. While the file HoldMarker exists, responses wait for that.
+	ReplicatedState string `json:"replicated_state,omitempty"`
+	HoldMarker      string `json:"hold_marker,omitempty"`
 }
 
 // Relay serves one QEMU.
@@ -28,6 +32,8 @@ type Relay struct {
 	listener *net.UnixListener
 	state    stateKeeper
 	workers  sync.WaitGroup
+
+	isCommit atomic.Bool // the guest's last command is one; see replication.go
 }
 
 // bufferSize exceeds the size of any TPM command or response, so that each is forwarded in one piece.
@@ -92,7 +98,7 @@ func (r *Relay) serve(ctx context.Context) error {
 	r.closeWhenDone(ctx, swtpm)
 
 	// A control reply confirms nothing to the guest, so a full drive need not stop checkpoints.
-	r.workers.Go(func() { r.forwardReplies(qemu, swtpm, nil) })
+	r.workers.Go(func() { r.forwardReplies(ctx, qemu, swtpm, nil) })
 	return r.forwardControl(ctx, swtpm, qemu)
 }
 
@@ -146,8 +152,8 @@ func (r *Relay) interpose(ctx context.Context, control *net.UnixConn, request, r
 	}
 	r.closeWhenDone(ctx, swtpm)
 
-	r.workers.Go(func() { r.forwardReplies(qemu, swtpm, failureResponse) })
-	r.workers.Go(func() { _ = forward(swtpm, qemu) }) // the control connection ends too, and reports why
+	r.workers.Go(func() { r.forwardReplies(ctx, qemu, swtpm, failureResponse) })
+	r.workers.Go(func() { _ = r.forwardCommands(swtpm, qemu) }) // the control connection ends too, and reports why
 	_, _, err = control.WriteMsgUnix(request, unix.UnixRights(pair[1]), nil)
 	return err
 }
@@ -167,8 +173,8 @@ func forward(swtpm, qemu net.Conn) error {
 }
 
 // forwardReplies forwards each reply once the state behind it is durable. If that fails, QEMU gets
-// refusal instead, unless refusal is nil.
-func (r *Relay) forwardReplies(qemu, swtpm net.Conn, refusal []byte) {
+// refusal instead. Only control replies have no refusal, and they never wait for the replica.
+func (r *Relay) forwardReplies(ctx context.Context, qemu, swtpm net.Conn, refusal []byte) {
 	defer qemu.Close()
 
 	buffer := make([]byte, bufferSize)
@@ -187,6 +193,8 @@ func (r *Relay) forwardReplies(qemu, swtpm net.Conn, refusal []byte) {
 		isFailing = err != nil
 		if isFailing && refusal != nil {
 			reply = refusal
+		} else if refusal != nil && r.isCommit.Load() {
+			r.awaitReplication(ctx)
 		}
 
 		if _, err := qemu.Write(reply); err != nil {

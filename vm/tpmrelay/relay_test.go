@@ -34,6 +34,7 @@ const (
 // testTPM is a real swtpm behind a relay.
 type testTPM struct {
 	t       *testing.T
+	relay   *Relay
 	control *net.UnixConn
 	data    net.Conn
 
@@ -72,10 +73,11 @@ func startTPM(t *testing.T, durableState string) *testTPM {
 	config := Config{
 		Socket: filepath.Join(dir, "relay"), SwtpmSocket: filepath.Join(dir, "swtpm"),
 		WorkingState: filepath.Join(dir, "tpm2-00.permall"), DurableState: durableState,
+		ReplicatedState: filepath.Join(dir, "stored"), HoldMarker: filepath.Join(dir, "hold"),
 	}
 	relay, err := Listen(config, os.Getuid(), slog.New(slog.DiscardHandler))
 	must(t, err)
-	tpm := &testTPM{t: t}
+	tpm := &testTPM{t: t, relay: relay}
 	relay.state.files.BeforeChange = tpm.observe
 	startSwtpm(t, config)
 	var running sync.WaitGroup

@@ -52,6 +52,7 @@ func (p *Protector) stopRunningGuest(ctx context.Context, pause *capturedState) 
 	after := gate.ReadFlushes()
 	if after.Flushes-between.Flushes == between.Flushes-before.Flushes {
 		pause.beforeOwnFlushes = &before
+		pause.writesAtStop = after.FlushedWrites
 	}
 	return nil
 }
@@ -65,6 +66,9 @@ func (p *Protector) forgetOwnFlushes(pause *capturedState) {
 
 	gate := p.config.FlushGate
 	now := gate.ReadFlushes()
+	if now.FlushedWrites > pause.writesAtStop { // the TPM's state was stored in the pause
+		return
+	}
 	if pause.isWellInTime() { // otherwise the guard may have continued the guest
 		gate.ForgetFlushes(*pause.beforeOwnFlushes, now)
 	}

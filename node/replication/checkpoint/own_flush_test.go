@@ -31,6 +31,7 @@ type flushingGuest struct {
 	*fakeGuest
 	gate         *fakeFlushGate
 	guestFlushes bool // a flush of the guest is in flight at the next stop
+	storesTPM    bool
 	stops        int
 }
 
@@ -50,6 +51,9 @@ func (g *flushingGuest) StopCPUs(ctx context.Context) error {
 }
 
 func (g *flushingGuest) SaveDevices(ctx context.Context) ([]byte, error) {
+	if g.storesTPM {
+		g.gate.OnDiskWrite()
+	}
 	g.gate.BeforeFlush()
 	return g.fakeGuest.SaveDevices(ctx)
 }
@@ -150,5 +154,24 @@ func TestCheckpointIsEarlyOnlyForOutputAfterAFlush(t *testing.T) {
 		if got := timing.next(begun, test.output, 500*ms, 0, budget).Sub(begun); got != test.want {
 			t.Errorf("%s: the next checkpoint is due after %v, want %v", name, got, test.want)
 		}
+	}
+}
+
+func TestTPMStateFromAPauseHoldsOutput(t *testing.T) {
+	gate := &fakeFlushGate{reading: FlushReading{FollowsRule: true}}
+	g := &flushingGuest{fakeGuest: newFakeGuest(t, 1<<20, nil), gate: gate, storesTPM: true}
+	p, dial := g.protect(t, nil)
+	p.config.Machine = g
+	p.config.FlushGate = gate
+	stream, _, _ := dial(t.Context())
+	_, err := p.sender.Attach(t.Context(), stream)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	p.onDiskWrite(0, 0, 512)
+	_, err = p.checkpoint(t.Context())
+	if err != nil || gate.reading.FlushedWrites != 2 {
+		t.Errorf("%d writes count as flushed, want 2: %v", gate.reading.FlushedWrites, err)
 	}
 }

@@ -46,6 +46,7 @@ type capturedState struct {
 	releaseWrites              func()           // completes the writes that settleDisks withholds; may be nil
 	memory                     memory.CopyStats // pages copied during the pause
 	beforeOwnFlushes           *FlushReading    // set if the guest has flushed nothing in the pause, but QEMU has
+	writesAtStop               uint64           // the FlushedWrites after those flushes
 	deviceTime, resumeTime     time.Duration    // parts of pause spent saving devices and resuming
 
 	precopy   memory.CopyStats // first pre-copy pass
