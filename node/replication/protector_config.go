@@ -14,6 +14,7 @@ import (
 	"vmctl/node/replication/mirror"
 	"vmctl/node/run"
 	"vmctl/node/state"
+	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/memory"
 	"vmctl/vm/specs"
@@ -66,6 +67,7 @@ func (s *protectorConfigurer) protectorConfig(m *state.Machine, level string, di
 	}
 	config.CheckSource = func(ctx context.Context) error { return s.guest.CheckOpenImages(ctx, m) }
 	config.Disks = mirroredDisks(m.Spec(), disks)
+	config.SyncFlash = s.syncFlash
 	if (specs.Protection{Level: level}).ResumesOnFailover() {
 		config.RAMPath, config.RAMSize = layout.RAMPath(), int64(spec.MemoryFileSize())
 		config.Output, config.FlushGate = s.output, s.output
@@ -78,9 +80,19 @@ func (s *protectorConfigurer) protectorConfig(m *state.Machine, level string, di
 func mirroredDisks(spec specs.Spec, sizes []records.DiskSize) (disks []checkpoint.MirroredDisk) {
 	for _, size := range sizes {
 		dropsFUA := slices.ContainsFunc(spec.Disks, func(d specs.Disk) bool { return d.Name == size.Name && d.DropsFUA() })
-		disks = append(disks, checkpoint.MirroredDisk{Name: size.Name, Size: size.Size, DropsFUA: dropsFUA})
+		isFlash := slices.ContainsFunc(spec.Disks, func(d specs.Disk) bool { return d.Name == size.Name && d.Bus == specs.BusFirmware })
+		disks = append(disks, checkpoint.MirroredDisk{Name: size.Name, Size: size.Size, DropsFUA: dropsFUA, IsFlash: isFlash})
 	}
 	return disks
+}
+
+func (s *protectorConfigurer) syncFlash() error {
+	for _, d := range s.guest.Spec().LocalDisks() {
+		if d.Bus == specs.BusFirmware {
+			return disk.Sync(s.guest.DiskFile(d).Path)
+		}
+	}
+	return nil
 }
 
 func sequenceCounterPath(g *state.Guest) string {

@@ -82,6 +82,8 @@ type ProtectorConfig struct {
 	Disks               []MirroredDisk
 	// CheckSource is mirror.Options.CheckSource.
 	CheckSource func(context.Context) error
+	// SyncFlash is mirror.Disk.SyncFlash.
+	SyncFlash func() error
 	// DiskFiles returns the current paths of the disk images. It may be nil.
 	DiskFiles          func() []string
 	Mirror             DiskMirror                     // mirrors Disks
@@ -124,8 +126,14 @@ func (c *ProtectorConfig) replicatorDisks() []mirror.Disk {
 	var disks []mirror.Disk
 	export := c.NBDSocket
 	for _, d := range c.Disks {
+		var syncFlash func() error
+		if d.IsFlash {
+			syncFlash = c.SyncFlash
+		}
+
 		disks = append(disks, mirror.Disk{
 			Name: d.Name, Size: d.Size, Socket: c.MirrorTargetSocket, RequestLog: vm.RequestLogExport(d.Name), DropsFUA: d.DropsFUA,
+			SyncFlash: syncFlash,
 			OpenLiveDisk: func(ctx context.Context) (mirror.LiveDiskReader, error) {
 				return nbd.DialQEMU(ctx, export, d.Name, c.PingQEMU)
 			},

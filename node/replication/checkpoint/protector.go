@@ -91,6 +91,7 @@ type MirroredDisk struct {
 	Size int64 // virtual size in bytes
 	// DropsFUA is mirror.Disk.DropsFUA.
 	DropsFUA bool
+	IsFlash  bool
 }
 
 // Protector keeps the replica of one running guest up to date. It lives as long as the QEMU

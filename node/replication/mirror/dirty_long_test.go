@@ -25,9 +25,9 @@ func TestResyncSendsOnlyDirtyChunks(t *testing.T) {
 		must(t, g.write(0, bytes.Repeat([]byte{1}, 3*chunkSize), 20<<20+1)) // spans four chunks
 		must(t, g.write(1, []byte("end"), size-3))
 		g.live[1].set(make([]byte, 9), 9)
-		must(t, (&device{g.owner, 1}).Discard(9, 9, true))
+		must(t, (&device{r: g.owner, index: 1}).Discard(9, 9, true))
 		g.live[1].set(make([]byte, 5), 1<<20) // the result of the TRIM in QEMU's drivers
-		must(t, (&device{g.owner, 1}).Discard(1<<20, 5, false))
+		must(t, (&device{r: g.owner, index: 1}).Discard(1<<20, 5, false))
 		g.attach()
 		s := expectPhase(g, InSync)
 		must(t, g.checkEqual())
@@ -224,7 +224,7 @@ func (g *replicationFixture) writeWithResend(random *rand.Rand, size, guest, wri
 			g.mu.Lock()
 			owner := g.owner
 			g.mu.Unlock()
-			_, err := (&device{owner, disk}).WriteAt(p, off)
+			_, err := (&device{r: owner, index: disk}).WriteAt(p, off)
 			if err == nil {
 				break
 			}

@@ -253,7 +253,7 @@ func unresponsivePeer(peer *wire.Conn) {
 func (g *replicationFixture) write(disk int, p []byte, off int64) error {
 	g.live[disk].set(p, off)
 	done := make(chan error, 1)
-	(&device{g.owner, disk}).StartWrite(p, off, func(err error) { done <- err })
+	(&device{r: g.owner, index: disk}).StartWrite(p, off, func(err error) { done <- err })
 	return <-done
 }
 

@@ -358,7 +358,7 @@ func TestOwnerAsksToKeepOnlyWhatDoesNotCount(t *testing.T) {
 			must(t, first.owner.Close())
 			<-first.attachErr
 			c.before(g.owner)
-			must(t, (&device{g.owner, 0}).Discard(0, chunkSize, false)) // gives the resync some work
+			must(t, (&device{r: g.owner, index: 0}).Discard(0, chunkSize, false)) // gives the resync some work
 			asked := make(chan ResyncBegin, 1)
 			second := g.attachTo(func(peer *wire.Conn) {
 				for {

@@ -44,7 +44,7 @@ func TestInitialSyncThenForwarding(t *testing.T) {
 		}
 		must(t, g.write(0, bytes.Repeat([]byte("w"), 2<<20+5), 77)) // more than one frame
 		g.live[1].set(make([]byte, 999), 5)
-		must(t, (&device{g.owner, 1}).Discard(5, 999, true))
+		must(t, (&device{r: g.owner, index: 1}).Discard(5, 999, true))
 		must(t, g.checkEqual())
 		c.cut()
 		expectPhase(g, Detached)
@@ -213,7 +213,7 @@ func TestTrimIsComparedAfterwards(t *testing.T) {
 		hold := make(chan struct{})
 		g.live[0].slow = func() { <-hold }
 		g.live[0].set(make([]byte, 10000), 1<<20) // the result of the TRIM in QEMU's drivers
-		must(t, (&device{g.owner, 0}).Discard(1<<20-500, 12000, false))
+		must(t, (&device{r: g.owner, index: 0}).Discard(1<<20-500, 12000, false))
 		if s := expectPhase(g, InSync); s.Dirty == 0 {
 			t.Error("the trimmed range is not marked for comparison")
 		}

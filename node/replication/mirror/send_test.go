@@ -72,7 +72,7 @@ func (g *replicationFixture) attachGated() (*gatedStream, *connection) {
 func (g *replicationFixture) start(p []byte, off int64) chan error {
 	g.live[0].set(p, off)
 	done := make(chan error, 1)
-	go (&device{g.owner, 0}).StartWrite(p, off, func(err error) { done <- err })
+	go (&device{r: g.owner, index: 0}).StartWrite(p, off, func(err error) { done <- err })
 	synctest.Wait()
 	return done
 }

@@ -163,6 +163,7 @@ func (r *Replicator) close() {
 type device struct {
 	r     *Replicator
 	index int
+	flash flashCommits
 }
 
 func (d *device) Size() int64 { return d.r.opts.Disks[d.index].Size }
@@ -178,15 +179,39 @@ func (d *device) WriteAt(p []byte, off int64) (int, error) {
 }
 
 func (d *device) write(off, length int64, data []byte) error {
-	if err := d.r.forward(d.index, off, length, data); err != nil || !d.r.mustWriteThrough(d.index) {
+	flush := d.flushAfter(off, data)
+	err := d.r.forward(d.index, off, length, data)
+	if err != nil || flush == nil {
 		return err
 	}
-	return d.r.flush(false)
+	return flush()
+}
+
+// flushAfter returns what makes a write durable if it counts as a flush, and otherwise nil. It must see every write.
+func (d *device) flushAfter(off int64, data []byte) func() error {
+	switch {
+	case d.r.opts.Disks[d.index].SyncFlash != nil && d.flash.mayCommit(off, data):
+		return d.flushFlash
+	case d.r.mustWriteThrough(d.index):
+		return d.flushReplica
+	}
+	return nil
+}
+
+func (d *device) flushReplica() error { return d.r.flush(false) }
+
+func (d *device) flushFlash() error {
+	err := d.r.opts.Disks[d.index].SyncFlash()
+	if err != nil { // an error would end the mirror job, although the replica is the better copy now
+		d.r.log.Warn("cannot sync the UEFI variables", "error", err)
+	}
+	return d.flushReplica()
 }
 
 // StartWrite is the asynchronous form of WriteAt.
 func (d *device) StartWrite(p []byte, off int64, done func(error)) {
-	if !d.r.mustWriteThrough(d.index) {
+	flush := d.flushAfter(off, p)
+	if flush == nil {
 		d.r.forwardAsync(d.index, off, p, done)
 		return
 	}
@@ -195,7 +220,7 @@ func (d *device) StartWrite(p []byte, off int64, done func(error)) {
 			done(err)
 			return
 		}
-		go func() { done(d.r.flush(false)) }() // the NBD server waits for done
+		go func() { done(flush()) }() // the NBD server waits for done
 	})
 }
 

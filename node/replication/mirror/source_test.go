@@ -41,7 +41,7 @@ func TestDamagedSourceIsNotHeldAgainstTheReplica(t *testing.T) {
 					t.Fatalf("the verification returns %v, and has outdated the replica %d times", err, outdated)
 				}
 
-				must(t, (&device{g.owner, 0}).Discard(0, size, false)) // makes the resync compare everything
+				must(t, (&device{r: g.owner, index: 0}).Discard(0, size, false)) // makes the resync compare everything
 				time.Sleep(time.Second)
 				replica := make([]byte, size)
 				_, err = g.replicas[names[0]].ReadAt(replica, 0)

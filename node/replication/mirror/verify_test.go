@@ -76,7 +76,7 @@ func TestVerifyDiffers(t *testing.T) {
 	var repairedEarly, marked atomic.Bool
 	g.mu.Lock()
 	g.degrade = func(ctx context.Context) error {
-		must(t, (&device{g.owner, 1}).Discard(at, 1, false)) // wakes the resync workers
+		must(t, (&device{r: g.owner, index: 1}).Discard(at, 1, false)) // wakes the resync workers
 		time.Sleep(20 * time.Millisecond)
 		if s := g.owner.State(); s.Dirty != 2*verifySize {
 			t.Errorf("the dirty map covers %d bytes, want both differing ranges", s.Dirty)
@@ -174,7 +174,7 @@ func TestVerifyWhileTheGuestWrites(t *testing.T) {
 				at := int64(random.IntN(verifySize))
 				g.live[0].set([]byte{i}, at)
 				time.Sleep(time.Duration(random.IntN(20)) * time.Millisecond) // QEMU forwards late
-				if _, err := (&device{g.owner, 0}).WriteAt([]byte{i}, at); err != nil {
+				if _, err := (&device{r: g.owner, index: 0}).WriteAt([]byte{i}, at); err != nil {
 					t.Error(err)
 				}
 				g.runWriters(random, verifySize, 5)
@@ -205,7 +205,7 @@ func TestVerifyWhileTheGuestDiscards(t *testing.T) {
 			for i := byte(0); ; i++ {
 				g.live[1].set([]byte{i}, 5000)
 				time.Sleep(g.owner.forwardDelay / 2) // QEMU forwards late
-				must(t, (&device{g.owner, 1}).Discard(5000, 1, false))
+				must(t, (&device{r: g.owner, index: 1}).Discard(5000, 1, false))
 				select {
 				case <-stop:
 					return
@@ -239,7 +239,7 @@ func testVerifyHotChunk(t *testing.T) {
 		defer close(done)
 		for i := byte(2); ; i += 2 { // the disk has odd values; the lagging mirror has even ones
 			g.live[0].set([]byte{i + 1}, 9)
-			if _, err := (&device{g.owner, 0}).WriteAt([]byte{i}, 9); err != nil {
+			if _, err := (&device{r: g.owner, index: 0}).WriteAt([]byte{i}, 9); err != nil {
 				t.Error(err)
 			}
 			select {
