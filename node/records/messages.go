@@ -70,6 +70,8 @@ type OpenReplicaRequest struct {
 	Copied string `msgpack:"copied,omitempty"`
 	// Alteration is the primary's ledger.Ledger.LastAlteration. For a new one, the secondary saves what the resync overwrites.
 	Alteration uint64 `msgpack:"alteration,omitempty"`
+	// Crash is the primary's ledger.Ledger.UnresyncedCrash. The secondary saves what the resync overwrites, as far as it has room.
+	Crash uint64 `msgpack:"crash,omitempty"`
 	// Seed asks a node outside the guest's pair for a copy that becomes the replica of the next seat.
 	Seed bool `msgpack:"seed,omitempty"`
 	// From identifies the switchover at which this primary received the guest from the secondary,
@@ -229,7 +231,8 @@ type DivergedDisks struct {
 	ReplicaComplete bool `msgpack:"whole,omitempty"`
 	// Superseded is set if a switchover has left the disks, which could not become the replica. They are only a second copy until that is in sync.
 	Superseded bool `msgpack:"superseded,omitempty"`
-	// OwnerAltered is set if the new owner's images were altered before they had been copied back, so that these disks may be the only good ones.
+	// OwnerAltered is set if the new owner's images were altered before they had been copied back, or may lack an edit of these
+	// disks, so that these may be the only good ones.
 	OwnerAltered bool `msgpack:"owner_altered,omitempty"`
 	// Blocks is set if the disks are not a full copy, but only the blocks that differ from this
 	// node's replica. Inexact is set if the replica has since changed without its old blocks being
@@ -245,4 +248,5 @@ func (d DivergedDisks) DependsOnReplica() bool {
 }
 
 // IsOfReplica reports whether the disks are a replica as it was before it followed an alteration, whose number is in Epoch.
+// With ReplicaComplete, it has only followed an owner that had crashed.
 func (d DivergedDisks) IsOfReplica() bool { return d.Epoch >= ledger.FirstAlteration }

@@ -23,7 +23,8 @@ import (
 // hold writes that the new owner never received. Before the resync or a later write overwrites a
 // block, its old content is saved in the log, so that the replica and the log together can
 // reproduce the old disk. Logging ends when the guest runs here again or the log reaches its size
-// limit. A log with the only copy of acknowledged writes has no limit, and ends when MakeWhole replaces it.
+// limit. A log with the only copy of acknowledged writes has no fixed limit. It ends when MakeWhole replaces it, or
+// when it has those writes and space runs short.
 
 // divergedSuffix ends the name of a log of diverged blocks.
 const divergedSuffix = ".diverged"
@@ -136,7 +137,7 @@ func (s *DivergedStore) blockLog(local records.LocalState, name string) string {
 func (s *DivergedStore) hasUnreplicatedWrites(epoch uint64) bool {
 	marker, err := os.ReadFile(filepath.Join(s.divergedDir(epoch), inSyncMarker))
 	if retained := s.guest.State().LocalState().Retained; epoch >= ledger.FirstAlteration || string(marker) == alteredText {
-		return retained != nil && retained.Epoch == epoch && !retained.Resynced
+		return retained != nil && retained.Epoch == epoch && !retained.Resynced && !s.isOfCrash(epoch)
 	}
 	return err != nil
 }
@@ -158,7 +159,16 @@ func (s *DivergedStore) retentionLimit(r records.DivergedBlockLog) int64 {
 	if !r.Resynced || r.BootID == "" || s.leadsToUnreplicatedWrites(&r) {
 		return 0
 	}
-	return r.Diverged + int64(specs.GiB)
+	return r.Diverged + laterBlocksAllowance
+}
+
+// laterBlocksAllowance is how much a log may grow after the resync. Those blocks only keep an export exact.
+const laterBlocksAllowance = int64(specs.GiB)
+
+// isExpendable reports whether a log of this size has used up its allowance.
+func (s *DivergedStore) isExpendable(size int64) bool {
+	r := s.guest.State().LocalState().Retained
+	return r == nil || (r.Resynced && size > r.Diverged+laterBlocksAllowance)
 }
 
 // retention returns the settings with which the replica retains the old content of its disks, or
@@ -175,7 +185,8 @@ func (s *DivergedStore) retention(local records.LocalState) *checkpoint.Diverged
 			}
 			return s.blockLog(local, name)
 		},
-		Limit: func() int64 { return s.retentionLimit(r) },
+		Limit:        func() int64 { return s.retentionLimit(r) },
+		IsExpendable: s.isExpendable,
 		OnFirstResyncDone: func(bytes int64) error {
 			if r.Resynced {
 				return nil
@@ -198,7 +209,8 @@ func (s *DivergedStore) retention(local records.LocalState) *checkpoint.Diverged
 			return s.finishAlteration(r)
 		},
 		OnLogFailure: func(why error) error {
-			if now := s.guest.State().LocalState().Retained; s.leadsToUnreplicatedWrites(now) {
+			now := s.guest.State().LocalState().Retained
+			if now != nil && !now.Resynced && s.hasUnreplicatedWrites(now.Epoch) { // only the image has some of those writes
 				return fmt.Errorf("keep the diverged blocks of epoch %d: %w; free space on this node, "+
 					"or remove them with `vmctl vm diverged %s --rm %d`", now.Epoch, why, s.guest.Name(), now.Epoch)
 			}

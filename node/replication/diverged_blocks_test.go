@@ -81,7 +81,7 @@ func TestRemovedReplicaMakesOtherDivergedBlocksInexact(t *testing.T) {
 }
 
 func TestFullFileSystemStopsOnlyReplicationOverAcknowledgedWrites(t *testing.T) {
-	for _, c := range []struct{ precious, resynced, stops bool }{{true, false, true}, {true, true, true}, {false, false, false}} {
+	for _, c := range []struct{ precious, resynced, stops bool }{{true, false, true}, {true, true, false}, {false, false, false}} {
 		s := newDivergedOwner(t, c.precious)
 		retention := s.Diverged.retention(s.local())
 		if c.resynced {

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"vmctl/node/records"
 	"vmctl/node/replication/undo"
 	"vmctl/vm/disk"
@@ -146,7 +148,7 @@ func buildImage(ctx context.Context, logs []string, base, path string, progress 
 	}()
 
 	if base != "" {
-		err = disk.CopySparse(ctx, base, image, size, progress)
+		err = reflinkOrCopy(ctx, base, image, size, progress)
 	}
 	err = cmp.Or(err, context.Cause(ctx), image.Truncate(size))
 	if err != nil {
@@ -159,4 +161,19 @@ func buildImage(ctx context.Context, logs []string, base, path string, progress 
 		}
 	}
 	return image.Sync()
+}
+
+// reflinkOrCopy fills an empty image. A reflink, as on XFS and Btrfs, takes no space and little time.
+func reflinkOrCopy(ctx context.Context, base string, image *os.File, size int64, progress func(done, total int64)) error {
+	source, err := os.Open(base)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+
+	err = unix.IoctlFileClone(int(image.Fd()), int(source.Fd()))
+	if err != nil {
+		return disk.CopySparse(ctx, base, image, size, progress)
+	}
+	return nil
 }

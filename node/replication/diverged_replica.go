@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,28 +34,70 @@ func (s *Secondary) retainBeforeAlteration(request records.OpenReplicaRequest) e
 	if err := s.Diverged.noteAlteredOwner(local.Retained); err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
-	retained, dir := local.Retained, s.divergedDir(request.Alteration)
-	if disks := s.disksAtRisk(local, request); len(disks) > 0 && hasOnlyEmptyLogs(dir) {
-		err := durable.FileSystem{}.MakeDir(dir)
-		for _, d := range disks {
-			err = errors.Join(err, undo.CreateDivergedBlockLog(durable.FileSystem{}, filepath.Join(dir, d.Name+divergedSuffix), d.Size))
-		}
-		if err != nil {
-			return fmt.Errorf("keep the blocks that the resync overwrites: %w", err)
-		}
-		s.closeLocked()
-		retained = &records.DivergedBlockLog{Epoch: request.Alteration}
-		if previous := s.guest.State().LocalState().Retained; previous != nil && !s.isFromEarlierBoot(*previous) {
-			retained.Previous = previous
-		} else {
-			s.Diverged.reportRetentionEnded(previous, "this host has rebooted")
-		}
+	retained, err := s.beginLogs(request.Alteration, s.disksAtRisk(local, request), false)
+	if err != nil {
+		return err
 	}
 	return s.guest.UpdateLocalState(func(p *records.LocalState) {
-		if p.Alteration = request.Alteration; retained != local.Retained {
-			p.Retained = retained
-		}
+		p.Alteration = request.Alteration
+		p.Retained = cmp.Or(retained, p.Retained)
 	})
+}
+
+// retainAfterCrash starts the logs for the first resync from an owner that has crashed. Nothing tells its lost page cache from a
+// rollback that has undone flushed writes. The first is far more likely, so these logs are pruned like those of a failover, and
+// replication continues without them. The caller must hold s.replicaMu.
+func (s *Secondary) retainAfterCrash(request records.OpenReplicaRequest) {
+	now := s.guest.State()
+	local := now.LocalState()
+	if request.Crash == 0 || local.Retained.ChainTo(request.Crash) != nil {
+		return
+	}
+
+	mayBePruned := !s.Diverged.needsReplica(now) // the earlier logs depend on the new ones
+	retained, err := s.beginLogs(request.Crash, s.disksAtRisk(local, request), mayBePruned)
+	if retained != nil {
+		err = s.guest.UpdateLocalState(func(p *records.LocalState) { p.Retained = retained })
+	}
+	if err != nil {
+		s.warn("disks-kept", fmt.Sprintf("the replica of %s follows its crashed owner without saving the blocks that differ: %v", s.guest.Name(), err))
+	}
+}
+
+// beginLogs creates the logs of a replica's disks, and closes the replica. It returns the new LocalState.Retained, or nil if
+// there is nothing to save.
+func (s *Secondary) beginLogs(number uint64, disks []records.DiskSize, mayBePruned bool) (*records.DivergedBlockLog, error) {
+	dir := s.divergedDir(number)
+	if len(disks) == 0 || !hasOnlyEmptyLogs(dir) {
+		return nil, nil
+	}
+
+	err := durable.FileSystem{}.MakeDir(dir)
+	if mayBePruned {
+		err = errors.Join(err, os.WriteFile(filepath.Join(dir, inSyncMarker), nil, 0o600))
+	}
+	for _, d := range disks {
+		err = errors.Join(err, undo.CreateDivergedBlockLog(durable.FileSystem{}, filepath.Join(dir, d.Name+divergedSuffix), d.Size))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("keep the blocks that the resync overwrites: %w", err)
+	}
+
+	s.closeLocked()
+	retained := &records.DivergedBlockLog{Epoch: number}
+	previous := s.guest.State().LocalState().Retained
+	if previous != nil && !s.isFromEarlierBoot(*previous) {
+		retained.Previous = previous
+	} else {
+		s.Diverged.reportRetentionEnded(previous, "this host has rebooted")
+	}
+	return retained, nil
+}
+
+// isOfCrash reports whether retainAfterCrash has begun the logs with this number, and no alteration has overtaken their resync.
+func (s *DivergedStore) isOfCrash(number uint64) bool {
+	marker, err := os.ReadFile(filepath.Join(s.divergedDir(number), inSyncMarker))
+	return number >= ledger.FirstAlteration && err == nil && len(marker) == 0
 }
 
 // noteAlteredOwner protects a former owner's disks whose resync an alteration has overtaken.
@@ -153,7 +196,8 @@ func (s *DivergedStore) hasSavedAlteration(r *records.DivergedBlockLog) bool {
 	}
 	dir := s.divergedDir(r.Epoch)
 	marker, _ := os.ReadFile(filepath.Join(dir, inSyncMarker))
-	return r.Epoch >= ledger.FirstAlteration && !hasOnlyEmptyLogs(dir) || string(marker) == alteredText || s.hasSavedAlteration(r.Previous)
+	isOfAlteration := r.Epoch >= ledger.FirstAlteration && !s.isOfCrash(r.Epoch)
+	return (isOfAlteration && !hasOnlyEmptyLogs(dir)) || string(marker) == alteredText || s.hasSavedAlteration(r.Previous)
 }
 
 // hasOnlyEmptyLogs reports whether a directory of diverged disks is missing or holds no data.
@@ -169,8 +213,13 @@ func (s *DivergedStore) finishAlteration(r records.DivergedBlockLog) error {
 	defer s.host.Peers.TriggerSync()
 	name, number := s.guest.Name(), r.Epoch
 	if !hasOnlyEmptyLogs(s.divergedDir(number)) {
-		s.host.Journal.Record(events.Warning, "replica-overwritten", name, fmt.Sprintf("the replica of %s has followed disks that changed outside of "+
-			"replication; `vmctl vm diverged %s --export %d` on node %s recovers its previous content", name, name, number, s.guest.NodeName()))
+		severity, followed := events.Warning, "disks that changed outside of replication"
+		if s.isOfCrash(number) {
+			severity, followed = events.Info, "the disks of a host that had crashed"
+		}
+
+		s.host.Journal.Record(severity, "replica-overwritten", name, fmt.Sprintf("the replica of %s has followed %s; "+
+			"`vmctl vm diverged %s --export %d` on node %s recovers its previous content", name, followed, name, number, s.guest.NodeName()))
 		return nil
 	}
 	if r.Previous != nil { // it is exact only while the logging continues

@@ -117,3 +117,46 @@ func TestFormerOwnerOfAlteredDisksHasTheOnlyCopy(t *testing.T) {
 		}
 	}
 }
+
+func TestReplicaSavesWhatACrashedOwnerOverwrites(t *testing.T) {
+	const crash = ledger.FirstAlteration
+	s := newWithReplica(t)
+	for range 2 {
+		_, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib), Crash: crash})
+		must(t, err)
+	}
+	if retained := s.local().Retained; retained == nil || retained.Previous != nil {
+		t.Fatalf("the replica retains %+v", retained)
+	}
+
+	s.Close()
+	s.overwriteSecondDisk(t)
+	files, isExact, err := s.Diverged.Export(t.Context(), s.divergedOf(t, crash), t.TempDir(), ignoreProgress)
+	must(t, err)
+	wantContent(t, files[1], oldSecondDisk)
+
+	mayBePruned := DivergedDiskRetentionPolicy{}.removable([]records.DivergedDisks{s.divergedOf(t, crash)}, nil, nil) != nil
+	if !isExact || !mayBePruned {
+		t.Errorf("the export is exact: %t; the blocks may be pruned: %t", isExact, mayBePruned)
+	}
+	must(t, s.Diverged.retention(s.local()).OnLogFailure(errors.New("no space left")))
+}
+
+func TestFormerOwnerKeepsAnUnverifiedDevice(t *testing.T) {
+	s := newFormerOwner(t)
+	must(t, os.RemoveAll(s.divergedDir(3)))
+	must(t, s.test.Host.DB.Update(func(tx *store.Tx) error {
+		_, err := records.FailoverWriteLossRecords.Put(tx, statetest.ID, records.FailoverWriteLossRecord{Epoch: 3, ReplicaComplete: true})
+		return err
+	}))
+	s.guest.Ledger().MayBeEdited = true
+
+	_, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)})
+	must(t, err)
+	if s.Diverged.retention(s.local()).OnLogFailure(errors.New("no space left")) == nil {
+		t.Error("the resync overwrites blocks that it cannot save")
+	}
+	if k := s.divergedOf(t, 3); (DivergedDiskRetentionPolicy{}).removable([]records.DivergedDisks{k}, nil, nil) != nil {
+		t.Errorf("%+v may be pruned", k)
+	}
+}

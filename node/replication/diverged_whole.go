@@ -9,6 +9,9 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"vmctl/node/events"
 	"vmctl/node/records"
@@ -94,7 +97,7 @@ func (s *DivergedStore) replaceOldestLogs(ctx context.Context, chain []uint64, p
 	defer cancel(nil)
 	watch := func(done, total int64) {
 		progress(done, total)
-		if !s.isExact(chain) { // a user may have removed them, to end a failover's wait
+		if !s.isExact(chain) { // a failover or a user has ended them
 			cancel(errLogsChanged)
 		}
 	}
@@ -159,6 +162,24 @@ func checkRoom(dir string, needed int64) error {
 	return err
 }
 
+// canReflink reports whether a file in dir can share the blocks of the image base.
+func canReflink(base, dir string) bool {
+	source, err := os.Open(base)
+	if err != nil {
+		return false
+	}
+	defer source.Close()
+
+	probe, err := os.OpenFile(dir, os.O_WRONLY|unix.O_TMPFILE, 0o600)
+	if err != nil {
+		return false
+	}
+	defer probe.Close()
+
+	const firstBlocks = 64 << 10
+	return unix.IoctlFileCloneRange(int(probe.Fd()), &unix.FileCloneRange{Src_fd: int64(source.Fd()), Src_length: firstBlocks}) == nil
+}
+
 // buildImageWithinRoom is buildImage that gives up at the reserve, because guests and other copies write meanwhile.
 func buildImageWithinRoom(ctx context.Context, logs []string, base, path string, progress func(done, total int64)) error {
 	dir := filepath.Dir(path)
@@ -172,6 +193,9 @@ func buildImageWithinRoom(ctx context.Context, logs []string, base, path string,
 	}
 
 	needed, err := disk.AllocatedBytes(base)
+	if canReflink(base, dir) {
+		needed = 0
+	}
 	if err == nil {
 		err = checkRoom(dir, needed+logged)
 	}
@@ -229,20 +253,30 @@ func (s *DivergedStore) discardIncompleteImage(dir, name string) error {
 	return nil
 }
 
-// makeWholeBeforePromotion delays a promotion for the copy, but never prevents it: the diverged blocks themselves remain anyway.
+// promotionCopyTimeout is how long a failover waits for whole images. That suffices for a small disk, or for a reflink.
+const promotionCopyTimeout = 3 * time.Second
+
+// makeWholeBeforePromotion never prevents a promotion: the diverged blocks, which have the acknowledged writes, remain anyway.
 func (s *DivergedStore) makeWholeBeforePromotion(ctx context.Context) error {
-	now, name := s.guest.State(), s.guest.Name()
-	if !s.needsReplica(now) {
+	if !s.needsReplica(s.guest.State()) {
 		return nil
 	}
 
-	text := fmt.Sprintf("%s starts here once its diverged disks are whole images, because they may be the only copy of some writes; "+
-		"`vmctl vm diverged %[1]s --rm %d` gives them up", name, now.LocalState().Retained.Epoch)
-	s.host.Journal.Record(events.Warning, "disks-kept", name, text)
+	copyCtx, cancel := context.WithTimeout(ctx, promotionCopyTimeout)
+	defer cancel()
 
-	err := s.MakeWhole(ctx, func(_, _ int64) {})
+	// The copy may wait for another one, or for a sync. If it ends late, dropReplacedLogs finds that the logs have ended.
+	done := make(chan error, 1)
+	go func() { done <- s.MakeWhole(copyCtx, func(_, _ int64) {}) }()
+
+	var err error
+	select {
+	case err = <-done:
+	case <-copyCtx.Done():
+		err = errors.New("the copy would delay the guest")
+	}
 	if err != nil && ctx.Err() == nil {
-		s.host.Journal.Record(events.Warning, "disks-kept", name, fmt.Sprintf("%s starts without that copy: %v", name, err))
+		s.warn("disks-kept", fmt.Sprintf("the diverged blocks of %s are retained, but do not become whole images: %v", s.guest.Name(), err))
 	}
 	return context.Cause(ctx)
 }

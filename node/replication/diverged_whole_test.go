@@ -7,8 +7,10 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
+	"time"
 
 	"vmctl/node/records"
+	"vmctl/store/bubbletest"
 	"vmctl/store/needtest"
 	"vmctl/vm/disk"
 )
@@ -58,9 +60,8 @@ func TestOnlyCopyOutlastsLaterWritesAndAPowerCut(t *testing.T) {
 
 		retention := s.Diverged.retention(s.local())
 		isSyncedForEver := retention.Limit() == 0 && s.local().Retained.BootID == ""
-		failsWrite := retention.OnLogFailure(errors.New("no space left")) != nil
-		if isSyncedForEver != isOnlyCopy || failsWrite != isOnlyCopy {
-			t.Errorf("only copy %t: each block is synced: %t; an unlogged write fails: %t", isOnlyCopy, isSyncedForEver, failsWrite)
+		if isSyncedForEver != isOnlyCopy {
+			t.Errorf("only copy %t: each block is synced: %t", isOnlyCopy, isSyncedForEver)
 		}
 		if isOnlyCopy {
 			s.wantExactExport(t)
@@ -150,4 +151,44 @@ func TestWholeImageYieldsToOtherWriters(t *testing.T) {
 		t.Errorf("the copy ends with %v, and leaves %v", err, left)
 	}
 	s.wantExactExport(t)
+}
+
+func TestFailoverDoesNotWaitForALongCopy(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
+		s := newWithOnlyCopy(t)
+		s.Diverged.copyMu.Lock()
+		go func() {
+			time.Sleep(time.Hour)
+			s.Diverged.copyMu.Unlock()
+		}()
+
+		began := time.Now()
+		must(t, s.Diverged.makeWholeBeforePromotion(t.Context()))
+		if waited := time.Since(began); waited > 5*time.Second {
+			t.Errorf("the failover has waited for %v", waited)
+		}
+
+		s.runGuestHere(t)
+		time.Sleep(2 * time.Hour)
+		files, isExact, err := s.Diverged.Export(t.Context(), s.divergedOf(t, 3), t.TempDir(), ignoreProgress)
+		must(t, err)
+		content, err := os.ReadFile(files[1])
+		must(t, err)
+		if isExact || string(content[4*kib:8*kib]) != string(oldSecondDisk[4*kib:8*kib]) {
+			t.Errorf("the export lacks the diverged block, or claims to be exact: %t", isExact)
+		}
+	})
+}
+
+func TestOnlyLaterBlocksAreExpendable(t *testing.T) {
+	s := newDivergedOwner(t, true)
+	retention := s.Diverged.retention(s.local())
+	if retention.IsExpendable(2 * laterBlocksAllowance) {
+		t.Error("the log may end before it has the diverged blocks")
+	}
+
+	must(t, retention.OnFirstResyncDone(4*kib))
+	if retention.IsExpendable(laterBlocksAllowance) || !retention.IsExpendable(2*laterBlocksAllowance) {
+		t.Error("the allowance does not begin with the end of the resync")
+	}
 }

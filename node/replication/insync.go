@@ -54,6 +54,7 @@ func (s *syncMarker) onSynced(ctx context.Context) error {
 			markLedgerVerified(s.guest)
 		}
 	}
+	markLedgerResynced(s.guest)
 	s.guest.StoreReplicatedSizes(ctx)
 	s.host.Journal.Record(events.Info, "replica-synced", name, text)
 	return nil

@@ -27,6 +27,13 @@ func storePromotion(g *state.Guest) {
 	}
 }
 
+func markLedgerResynced(g *state.Guest) {
+	err := g.Ledger().MarkResynced()
+	if err != nil {
+		g.Log.Error("cannot store the disk ledger", "error", err)
+	}
+}
+
 func markLedgerVerified(g *state.Guest) {
 	if err := g.Ledger().MarkReplicaVerified(); err != nil {
 		g.Log.Error("cannot store the disk ledger", "error", err)

@@ -142,10 +142,15 @@ func (s *replicaLink) openReplication(ctx context.Context, m *state.Machine, pur
 		return nil, mirror.ReplicaInfo{}, err
 	}
 	now, isHeld := s.guest.State(), s.hold.IsHoldingGuest()
-	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
+	request := records.OpenReplicaRequest{
 		Seat: now.Seat(), Epoch: m.Epoch, Disks: s.protectors.mirroredDisks(), From: now.LocalState().From, Spec: now.Record().Revision(),
 		Pools: s.partner.replicaPools(), InSync: isHeld || mustBeEqual, Alteration: s.guest.Ledger().LastAlteration(),
-	})
+	}
+	if purpose == records.PurposeDisks {
+		request.Crash = s.guest.Ledger().UnresyncedCrash()
+	}
+
+	answer, err := openStream(ctx, conn, request)
 	if err != nil {
 		return nil, mirror.ReplicaInfo{}, err
 	}

@@ -3,6 +3,7 @@ package replication
 import (
 	"cmp"
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -68,7 +69,13 @@ func (s *offlineCopier) ResyncStoppedGuest(ctx context.Context, progress func(mi
 	if err := s.eligibility.markOutdated(ctx); err != nil {
 		return err
 	}
-	return s.resyncStopped(ctx, sizes, false, progress)
+
+	alteration := s.guest.Ledger().LastAlteration()
+	err = s.resyncStopped(ctx, sizes, false, progress)
+	if err != nil && ctx.Err() == nil && s.guest.Ledger().LastAlteration() != alteration { // a verification has ended the link
+		return s.resyncStopped(ctx, sizes, false, progress)
+	}
+	return err
 }
 
 // mayKeepStoppedInSync is mayKeepInSync for a stopped guest. If it returns true, the partner has dropped its checkpoint.
@@ -101,6 +108,7 @@ func (s *offlineCopier) resyncStopped(ctx context.Context, sizes []records.DiskS
 	if err != nil {
 		return err
 	}
+	markLedgerResynced(s.guest)
 	s.guest.StoreReplicatedSizes(ctx)
 	return s.guest.EnableFailoverToReplica(ctx, s.host.Runner.Core)
 }
@@ -129,17 +137,28 @@ func (s *offlineCopier) copyDisks(ctx context.Context, sizes []records.DiskSize,
 func (s *offlineCopier) copyOffline(ctx context.Context, disks []specs.Disk, sizes []records.DiskSize, diskLedger *ledger.Ledger,
 	connect func(context.Context, *mirror.Replicator) error,
 ) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 	var isDone atomic.Bool
+	finish := func(err error) {
+		isDone.Store(err == nil)
+		cancel(err)
+	}
+
+	isBackground := s.guest.State().Record().Migration == nil // it must not lock the user's tools out of the images
+	isVerified := !isBackground && diskLedger != nil          // a migration makes the replica the reference
 	var copier *mirror.Replicator
 	options := mirror.Options{
 		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, MarkReplicaOutdated: s.eligibility.markOutdated,
 		RateLimit: s.pacer.diskRate, Ledger: diskLedger,
 		MarkReplicaInSync: func(ctx context.Context) error {
 			copier.AwaitFirstDataGeneration(ctx) // both ledgers must store a common generation ID, or migrating back needs a full resync
-			isDone.Store(true)
-			cancel()
+			if isVerified && copier.State().Full {
+				markLedgerVerified(s.guest)
+			}
+			if !isVerified || !diskLedger.NeedsReplicaVerification() {
+				finish(nil)
+			}
 			return nil
 		},
 	}
@@ -148,7 +167,6 @@ func (s *offlineCopier) copyOffline(ctx context.Context, disks []specs.Disk, siz
 		return err
 	}
 	defer os.RemoveAll(dir)
-	isBackground := s.guest.State().Record().Migration == nil // it must not lock the user's tools out of the images
 	for i, d := range sizes {
 		socket := filepath.Join(dir, strconv.Itoa(i))
 		options.Disks = append(options.Disks, mirror.Disk{
@@ -162,10 +180,29 @@ func (s *offlineCopier) copyOffline(ctx context.Context, disks []specs.Disk, siz
 		return err
 	}
 	defer task.Start(ctx, func(ctx context.Context) { _ = copier.Serve(ctx, nil) })()
+	if isVerified {
+		defer task.Start(ctx, func(ctx context.Context) { s.verifyWhenInSync(ctx, copier, finish) })()
+	}
 	if err = connect(ctx, copier); isDone.Load() {
 		return nil
 	}
 	return cmp.Or(context.Cause(ctx), err)
+}
+
+// verifyWhenInSync calls finish once a verification has found the replica equal, or cannot be done. A difference ends the link,
+// and the next one repairs it.
+func (s *offlineCopier) verifyWhenInSync(ctx context.Context, copier *mirror.Replicator, finish func(error)) {
+	task.Every(ctx, minRetryDelay, func() {
+		found, err := copier.Verify(ctx, func(mirror.VerifyResult) {})
+		if ctx.Err() != nil || errors.Is(err, mirror.ErrNotInSync) || len(found.Differs) > 0 {
+			return
+		}
+
+		if err == nil {
+			markLedgerVerified(s.guest)
+		}
+		finish(err)
+	})
 }
 
 // connectOffline has the partner prepare its replica, then copies over that connection until it
@@ -184,7 +221,7 @@ func (s *offlineCopier) connectOffline(ctx context.Context, sizes []records.Disk
 	now := s.guest.State()
 	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
 		Seat: s.guest.State().Seat(), Epoch: now.Epoch(), Disks: sizes, InSync: isEligible, Alteration: s.guest.Ledger().LastAlteration(),
-		From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.partner.replicaPools(),
+		From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.partner.replicaPools(), Crash: s.guest.Ledger().UnresyncedCrash(),
 	})
 	if err != nil {
 		return err

@@ -370,7 +370,7 @@ func (s *Secondary) clearForReplica(local records.LocalState, request records.Op
 	var err error
 	if s.guest.FailoverKeptAllWrites(local.Epoch) {
 		switch marker := filepath.Join(disks, inSyncMarker); {
-		case request.Alteration != 0 || s.missedAlteration() != 0:
+		case request.Alteration != 0 || s.missedAlteration() != 0 || s.guest.Ledger().MayHaveUnnoticedEdit():
 			err = markOwnerAltered(disks)
 		case s.guest.HasNextOwnerAllWrites(local.Epoch) && len(local.UserFiles) == 0 && !s.mayHaveInternalSnapshots():
 			err = os.WriteFile(marker, []byte(supersededText), 0o600)
@@ -461,6 +461,7 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	if err := s.retainBeforeAlteration(request); err != nil {
 		return nil, err
 	}
+	s.retainAfterCrash(request)
 	if !request.InSync {
 		return s.reconcile(ctx, request)
 	}

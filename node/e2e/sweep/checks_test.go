@@ -311,10 +311,16 @@ func (s *site) isCopyOf(ctx context.Context, guest api.VM, d api.DiskFile, image
 }
 
 // checkDiverged accepts diverged disks only on a host that has run the guest, or has lost it to a takeover. That host must have
-// failed, or its successor must have lost its power, and with it the writes that were not flushed yet.
+// failed, or its successor must have lost its power, and with it the writes that were not flushed yet. A replica
+// also keeps what an owner overwrites after a power cut.
 func (s *site) checkDiverged(v view) error {
 	for _, guest := range v.guests {
 		for _, diverged := range guest.Kept {
+			hasFollowedACrash := diverged.OfReplica && diverged.ReplicaComplete && len(s.wasCut) > 0
+			if hasFollowedACrash {
+				continue
+			}
+
 			traces, err := s.Node(diverged.Node).SerialTraces()
 			if err != nil {
 				return err

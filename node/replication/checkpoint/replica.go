@@ -481,6 +481,7 @@ type DivergedBlockLogConfig struct {
 	LogPath      func(disk string) string // path of the log of the disk's diverged blocks; empty if it has none
 	Limit        func() int64             // size at which a log is abandoned; 0 for no limit
 	OnLogFailure func(why error) error    // called if a block cannot be logged; an error fails the write, and nil ends logging
+	IsExpendable func(size int64) bool    // see undo.DivergedBlockLogOptions
 	// OnFirstResyncDone is called with the total size of the logs when the first resync is complete.
 	OnFirstResyncDone func(bytes int64) error
 }
@@ -495,7 +496,9 @@ func (r *Replica) retain() (resynced func() error, err error) {
 	}
 	for name, disk := range r.disks {
 		if path := retention.LogPath(name); path != "" {
-			options := undo.DivergedBlockLogOptions{Path: path, Limit: retention.Limit(), OnLogFailure: retention.OnLogFailure}
+			options := undo.DivergedBlockLogOptions{
+				Path: path, Limit: retention.Limit(), OnLogFailure: retention.OnLogFailure, IsExpendable: retention.IsExpendable,
+			}
 			if err := disk.StartDivergedBlockLog(options); err != nil {
 				return nil, err
 			}

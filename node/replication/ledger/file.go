@@ -45,6 +45,10 @@ type header struct {
 	Saved  int64  `msgpack:"saved"`  // Unix time in nanoseconds
 	// Alteration is the result of Ledger.LastAlteration.
 	Alteration uint64 `msgpack:"alteration,omitempty"`
+	// Crash is the result of Ledger.UnresyncedCrash.
+	Crash uint64 `msgpack:"crash,omitempty"`
+	// MayBeEdited is the result of Ledger.MayHaveUnnoticedEdit.
+	MayBeEdited bool `msgpack:"may_be_edited,omitempty"`
 	// BeforeEdit holds the entries of the images that were modified since the last resync began.
 	BeforeEdit map[string]entry `msgpack:"before_edit,omitempty"`
 }
@@ -105,7 +109,7 @@ func (l *Ledger) decode(raw []byte) (err error) {
 }
 
 // encode returns the content of the ledger file, or nil if the ledger has no generation ID,
-// tracked snapshot or alteration.
+// tracked snapshot, or sign of an alteration.
 func (l *Ledger) encode(promoted bool) ([]byte, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -115,7 +119,8 @@ func (l *Ledger) encode(promoted bool) ([]byte, error) {
 	}
 	l.Saved = time.Now().UnixNano()
 	r := record{l.opts.Guest, l.header, l.disks, l.outOfSync.encode(), l.unconfirmed.encode(), l.exportChanges(nil, nil)}
-	if l.Generation == "" && l.Proposed == "" && len(r.Snapshots) == 0 && l.Alteration == 0 {
+	mayBeAltered := l.Alteration != 0 || l.Crash != 0 || l.MayBeEdited
+	if l.Generation == "" && l.Proposed == "" && len(r.Snapshots) == 0 && !mayBeAltered {
 		return nil, nil
 	}
 	body, err := msgpack.Marshal(r)

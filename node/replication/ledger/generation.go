@@ -208,7 +208,8 @@ func (l *Ledger) AcceptGeneration(generation string) (accepted bool, err error) 
 			return false
 		}
 		l.fold()
-		l.Generation, l.Proposed, l.Lossy, l.Unverified, l.Reason, l.Alteration = generation, "", false, false, "", 0
+		l.Generation, l.Proposed, l.Lossy, l.Unverified, l.Reason = generation, "", false, false, ""
+		l.forgetAlterations()
 		for disk := range l.disks {
 			l.outOfSync[disk], l.unconfirmed[disk] = DiskChunkBitmap{}, DiskChunkBitmap{}
 		}

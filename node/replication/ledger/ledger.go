@@ -156,7 +156,14 @@ func (l *Ledger) Invalidate(reason string) error {
 
 // Discard deletes the ledger, before its images are deleted or set aside.
 func (l *Ledger) Discard() error {
-	return l.update(func() bool { l.reset(""); l.Alteration = 0; return true })
+	return l.update(func() bool { l.reset(""); l.forgetAlterations(); return true })
+}
+
+// forgetAlterations is for images that have ceased to be the guest's own. The caller holds mu.
+func (l *Ledger) forgetAlterations() {
+	l.Alteration = 0
+	l.Crash = 0
+	l.MayBeEdited = false
 }
 
 // DropGeneration durably drops the generation ID, which forces a full resync, but keeps the changed
@@ -429,6 +436,7 @@ func (l *Ledger) NeedsReplicaVerification() bool {
 func (l *Ledger) MarkReplicaVerified() error {
 	return l.update(func() (was bool) {
 		was, l.Unverified = l.Unverified, false
+		l.MayBeEdited = false
 		return was
 	})
 }

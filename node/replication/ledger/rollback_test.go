@@ -81,5 +81,36 @@ func TestUsersDeviceIsNotTrustedAfterAReboot(t *testing.T) {
 		if owner.NeedsReplicaVerification() == isTrusted || isTracked != isTrusted {
 			t.Errorf("%s: a verification is due: %v; the next backup is incremental: %v", path, owner.NeedsReplicaVerification(), isTracked)
 		}
+
+		must(t, owner.RecordQEMUStart())
+		owner.restart()
+		mayBeEdited := owner.MayHaveUnnoticedEdit()
+		must(t, owner.MarkReplicaVerified())
+		if mayBeEdited == isTrusted || owner.MayHaveUnnoticedEdit() {
+			t.Errorf("%s may be edited: %t; after a verification: %t", path, mayBeEdited, owner.MayHaveUnnoticedEdit())
+		}
+	}
+}
+
+func TestCrashOfTheOwnerLastsUntilTheResync(t *testing.T) {
+	owner, _, _ := inSync(t)
+	owner.restart()
+	if owner.UnresyncedCrash() != 0 {
+		t.Error("a restart of the agent counts as a crash")
+	}
+
+	owner.reboot()
+	must(t, owner.RecordQEMUStart())
+	number := owner.UnresyncedCrash()
+	owner.reboot()
+	if number < FirstAlteration || owner.UnresyncedCrash() != number {
+		t.Errorf("the crash has the number %d, and after another %d", number, owner.UnresyncedCrash())
+	}
+
+	must(t, owner.RecordQEMUExit(false))
+	must(t, owner.MarkResynced())
+	owner.reboot()
+	if owner.UnresyncedCrash() != 0 {
+		t.Error("the crash outlasts the resync")
 	}
 }

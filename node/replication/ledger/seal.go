@@ -174,6 +174,9 @@ func (l *Ledger) ReplicatedSize(disk string) int64 {
 // checkAfterReboot looks for what has happened to the images since an earlier boot stored the ledger.
 func (l *Ledger) checkAfterReboot() {
 	l.distrustHostDevices()
+	if l.State == running && l.Generation != "" && l.Crash == 0 {
+		l.Crash = l.nextNumber()
+	}
 	if l.State != idle {
 		l.checkSinceBoot()
 		l.checkRollback()
@@ -189,6 +192,7 @@ func (l *Ledger) distrustHostDevices() {
 		}
 
 		l.Unverified = true
+		l.MayBeEdited = !l.Replica
 		for _, s := range l.snapshots {
 			delete(s.changed, name)
 		}

@@ -27,6 +27,8 @@ type DivergedBlockLogOptions struct {
 	// OnLogFailure is called with the reason when the old content of a block cannot be logged. If it
 	// returns nil, logging stops and the block is overwritten. Otherwise the write fails.
 	OnLogFailure func(why error) error
+	// IsExpendable, if set, reports whether a log of this size must leave a tenth of its file system free, and not only a fiftieth.
+	IsExpendable func(size int64) bool
 }
 
 // retention is the state of an open diverged-block log. It is guarded by Disk.mu.
@@ -137,7 +139,14 @@ func (d *Disk) checkRetentionSpace() error {
 	if r.log.end-r.checked < spaceCheckBytes {
 		return nil
 	}
-	if space, err := mounts.Statfs(r.Path); err == nil && uint64(space.Free) < uint64(space.Total)/50 {
+
+	reserveDivisor := uint64(50)
+	if r.IsExpendable != nil && r.IsExpendable(r.log.end) {
+		reserveDivisor = 10
+	}
+
+	space, err := mounts.Statfs(r.Path)
+	if err == nil && uint64(space.Free) < uint64(space.Total)/reserveDivisor {
 		return fmt.Errorf("the file system of %s has only %d MiB left", r.Path, space.Free>>20)
 	}
 	r.checked = r.log.end

@@ -62,7 +62,7 @@ func (s *Service) checkFormerRemovable(st standing) error {
 		list = append(list, theirs...)
 	}
 	for _, d := range list {
-		if !d.ReplicaComplete || d.OwnerAltered || d.IsOfReplica() {
+		if !d.ReplicaComplete || d.OwnerAltered {
 			return api.Errorf(api.Unsafe, "the former guest has diverged disks of epoch %d, which may be the only copy of some writes", d.Epoch).
 				WithHint("Export them if you need them, and run `vmctl vm diverged %s --rm %d` on node %s.", st.name(), d.Epoch, s.Node)
 		}

@@ -149,7 +149,7 @@ func TestOtherNodeKeepsAFormerGuest(t *testing.T) {
 		for _, d := range []records.DivergedDisks{
 			{Epoch: 7},
 			{Epoch: 8, ReplicaComplete: true, OwnerAltered: true},
-			{Epoch: ledger.FirstAlteration, ReplicaComplete: true},
+			{Epoch: ledger.FirstAlteration},
 		} {
 			announce(d)
 			s.wantFormerKept(st, api.Unsafe, fmt.Sprint("--rm ", d.Epoch))

@@ -57,7 +57,7 @@ func (d *Diverged) Describe(g *guest.Guest) []api.DivergedDisks {
 		for _, k := range list {
 			view = append(view, api.DivergedDisks{
 				Node: node, Epoch: k.Epoch, Path: k.Path, Bytes: k.Bytes, Since: api.Time{Time: k.Since},
-				ReplicaComplete: k.ReplicaComplete, Blocks: k.Blocks, Inexact: k.Inexact, OfReplica: k.IsOfReplica(),
+				ReplicaComplete: k.ReplicaComplete && !k.OwnerAltered, Blocks: k.Blocks, Inexact: k.Inexact, OfReplica: k.IsOfReplica(),
 			})
 		}
 	}
