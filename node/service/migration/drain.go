@@ -354,7 +354,7 @@ func (d *Drainer) evacuateGuest(ctx context.Context, g *guest.Guest) error {
 // prepareColdSwitchover reports that a guest loses its memory, and waits for the resync that its failed migration may have caused.
 // It returns false if the guest may not move that way either.
 func (d *Drainer) prepareColdSwitchover(ctx context.Context, g *guest.Guest, migrateErr error) bool {
-	if d.migrator.admitSwitchover(ctx, g) != nil {
+	if d.migrator.admitSwitchover(ctx, g, move{}) != nil {
 		return false
 	}
 
@@ -368,7 +368,7 @@ func (d *Drainer) prepareColdSwitchover(ctx context.Context, g *guest.Guest, mig
 }
 
 func (d *Drainer) transferStopped(ctx context.Context, g *guest.Guest) error {
-	err := d.migrator.admitSwitchover(ctx, g)
+	err := d.migrator.admitSwitchover(ctx, g, move{})
 	if err != nil {
 		return err
 	}

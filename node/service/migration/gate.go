@@ -22,6 +22,7 @@ type move struct {
 	isDryRun    bool
 	isForced    bool // the operator accepts a shortage of memory or networks
 	isUrgent    bool // the host goes down or the guest is cut off, so staying would be worse than such a shortage
+	hasCrashed  bool // the guest resumes from its last checkpoint
 
 	checkCopy func(context.Context, *findings) // nil if the partner has all of the guest already
 }
@@ -56,6 +57,11 @@ func (m *Migrator) admitMove(ctx context.Context, g *guest.Guest, mv move) (warn
 	}
 	if len(found.problems) > 0 {
 		return found.warnings, api.Errorf(api.Conflict, "migrate %s: it could not run on node %s:\n  %s", name, to, strings.Join(found.problems, "\n  "))
+	}
+
+	err = m.verifyBeforeMove(ctx, g, mv, &found)
+	if err != nil {
+		return found.warnings, err
 	}
 
 	for _, diverged := range m.Peers.DivergedDisks(to, g.ID) {
@@ -158,13 +164,19 @@ func (m *Migrator) checkMemory(ctx context.Context, g *guest.Guest, mv move, to 
 	found.add(err, isDueThere)
 }
 
+// preparationContext limits a long step before a move while the host goes down. A guest that cannot move needs the rest of the
+// time to shut down.
+func (m *Migrator) preparationContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	if !m.Self.IsDown() {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeoutCause(ctx, min(memoryCopyTime, timeLeft(ctx)/4), errNoTimeToCopy)
+}
+
 // makeDivergedWhole has the destination copy diverged disks that the guest's first write there would spoil.
 func (m *Migrator) makeDivergedWhole(ctx context.Context, g *guest.Guest, to string, diverged records.DivergedDisks) error {
-	if m.Self.IsDown() { // a guest that cannot move needs the rest of the time to shut down
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, min(memoryCopyTime, timeLeft(ctx)/4))
-		defer cancel()
-	}
+	ctx, cancel := m.preparationContext(ctx)
+	defer cancel()
 
 	destination := peerapi.Client(m.Peers, to)
 	defer destination.Close()
@@ -180,8 +192,11 @@ func (m *Migrator) makeDivergedWhole(ctx context.Context, g *guest.Guest, to str
 }
 
 // admitSwitchover is admitMove for a guest that moves without a copy. Its error states only the cause.
-func (m *Migrator) admitSwitchover(ctx context.Context, g *guest.Guest) error {
-	mv := move{spec: g.Spec(), keepsMemory: !g.RebootsOnSwitchover(), isUrgent: m.Self.IsDown()}
+func (m *Migrator) admitSwitchover(ctx context.Context, g *guest.Guest, mv move) error {
+	mv.spec = g.Spec()
+	mv.keepsMemory = !g.RebootsOnSwitchover()
+	mv.isUrgent = m.Self.IsDown()
+
 	_, err := m.admitMove(ctx, g, mv)
 	if err != nil {
 		return errors.New(migrationFailureReason(g.Name(), m.Node, err))
@@ -191,7 +206,7 @@ func (m *Migrator) admitSwitchover(ctx context.Context, g *guest.Guest) error {
 
 // switchOver moves a guest whose replica is in sync to its partner.
 func (m *Migrator) switchOver(ctx context.Context, g *guest.Guest) error {
-	err := m.admitSwitchover(ctx, g)
+	err := m.admitSwitchover(ctx, g, move{})
 	switch {
 	case err != nil:
 		return err
@@ -207,5 +222,5 @@ func (d *Drainer) AdmitResumeOnPartner(ctx context.Context, uuid string) error {
 	if g == nil {
 		return errors.New("it was removed")
 	}
-	return d.migrator.admitSwitchover(ctx, g)
+	return d.migrator.admitSwitchover(ctx, g, move{hasCrashed: true})
 }

@@ -142,10 +142,6 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 	}
 	warnings, err := j.admitMove(ctx, j.guest, mv)
 
-	if spec.Protection.Level != specs.ProtectNone && len(spec.LocalDisks()) > 0 && j.guest.Ledger().NeedsReplicaVerification() {
-		warnings = append(warnings, fmt.Sprintf("the replica of %s has not been verified since the last crash; "+
-			"if its image on node %s may have been modified or damaged, run `vmctl vm verify %s` before a migration", name, j.status.To, name))
-	}
 	if now.IsRunning() && slices.ContainsFunc(spec.NICs, func(n specs.NIC) bool { return n.Type == specs.NICUser }) {
 		warnings = append(warnings,
 			fmt.Sprintf("connections of %s through --nic user do not survive the migration: they use the address of node %s", name, j.Node))

@@ -1,0 +1,74 @@
+package gates_test
+
+import (
+	"errors"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/node/cli/clitest"
+	"vmctl/node/service/agenttest"
+	"vmctl/vm/specs"
+)
+
+// makeVerificationDue has host a learn that the replica has crashed. With isEdited, its own disks may have an edit too.
+func makeVerificationDue(isEdited bool) func(*agenttest.Site) movingGuest {
+	return func(s *agenttest.Site) movingGuest {
+		id := withObstacle(func(*agenttest.Site, string) {})(s)
+		ledger := s.A.Guests.Get(string(id)).Ledger()
+		ledger.Unverified = true
+		ledger.MayBeEdited = isEdited
+		return id
+	}
+}
+
+func wantVerifiedOnB(s *agenttest.Site, id movingGuest, outcome error) {
+	wantOwner("b")(s, id, outcome)
+	if s.A.Guests.Get(string(id)).Ledger().NeedsReplicaVerification() {
+		s.T.Error("the guest has moved to an unverified replica")
+	}
+}
+
+func TestMoveWaitsForAVerification(t *testing.T) {
+	for command, canWait := range map[string]bool{
+		"vmctl migrate web": true, "vmctl node maintenance on": true, "vmctl migrate web --force": false, "vmctl node shutdown": false,
+	} {
+		move := way[movingGuest]{take: typeOnA[movingGuest](command)}
+		afterCrash := guard[movingGuest]{arrange: makeVerificationDue(false), judge: wantOwner("b")}
+		if canWait {
+			afterCrash.judge = wantVerifiedOnB
+		}
+		afterEdit := guard[movingGuest]{arrange: makeVerificationDue(true), judge: wantVerifiedOnB}
+
+		t.Run(command+"/after a crash", func(t *testing.T) { afterCrash.runAgainst(t, move) })
+		t.Run(command+"/device may be edited", func(t *testing.T) { afterEdit.runAgainst(t, move) })
+	}
+}
+
+func TestStoppedGuestMovesWithAnUnnoticedEdit(t *testing.T) {
+	for _, command := range []string{"vmctl migrate web", "vmctl node maintenance on"} {
+		agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+			spec := agenttest.Spec("web", specs.ProtectRestart)
+			spec.Disks = []specs.Disk{{Name: "d0", Size: specs.MiB, Format: specs.FormatRaw}}
+			id := s.A.MustCreate(spec)
+			time.Sleep(time.Minute)
+
+			const edit = "an edit"
+			g := s.A.Guests.Get(id)
+			image, err := os.OpenFile(g.DiskFile(g.Spec().Disks[0]).Path, os.O_WRONLY, 0)
+			s.Must(err)
+			_, err = image.WriteString(edit)
+			s.Must(errors.Join(err, image.Close(), g.Ledger().UpdateImageFingerprint("d0")))
+			g.Ledger().Unverified = true
+
+			clitest.MustRun(s.A, command)
+			g = s.B.Guests.Get(id)
+			content, err := os.ReadFile(g.DiskFile(g.Spec().Disks[0]).Path)
+			s.Must(err)
+			if !g.IsOwner() || !strings.HasPrefix(string(content), edit) {
+				t.Errorf("%s: host %s owns the guest, and the disk on host b begins with %q", command, g.OwnerName(), content[:len(edit)])
+			}
+		})
+	}
+}
