@@ -138,7 +138,7 @@ func TestMemoryLimit(t *testing.T) {
 func TestBackingFileAccess(t *testing.T) {
 	s := cliLab{bareLab: newPoweredOffLab(t)}
 	s.must(s.host.PowerOn(t.Context()))
-	s.sh("qemu-img create -q -f qcow2 base 1M; qemu-img create -q -f qcow2 -b base -F qcow2 over; chmod 600 base over")
+	s.sh("qemu-img create -q -f qcow2 base 1M; qemu-img create -q -f qcow2 -b base -F qcow2 over; chmod 400 base; chmod 600 over")
 	s.vmctl("vm", "create", "one", "--memory", "32M", "--disk", "1M", "--start")
 	s.vmctl("vm", "disk", "add", "one", "format=qcow2,path="+s.dir+"/over")
 	s.vmctl("vm", "create", "two", "--memory", "32M", "--disk", "1M,format=qcow2")
@@ -174,7 +174,7 @@ func TestDiskRelocationPreservesLimits(t *testing.T) {
 func TestCompromisedQEMU(t *testing.T) {
 	s := cliLab{bareLab: newPoweredOffLab(t)}
 	h := s.host
-	s.sh("chmod 666 disk.raw; chmod 755 . ..; qemu-img create -q -f qcow2 base 1M; qemu-img create -q -f qcow2 -b base -F qcow2 own; chmod 600 base own")
+	s.sh("chmod 666 disk.raw; chmod 755 . ..; qemu-img create -q -f qcow2 base 1M; qemu-img create -q -f qcow2 -b base -F qcow2 own; chmod 400 base; chmod 600 own")
 	s.must(h.InstallScript("qemu-system-x86_64", fmt.Sprintf(`case "$*" in *guest=taken,*)
 		try() { ! (eval "$2") >/dev/null 2>&1 || reached="$reached $1"; }
 		cd %[1]s/r/g/*

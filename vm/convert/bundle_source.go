@@ -36,12 +36,16 @@ func (s *ImportSource) ResolveDisk(d Disk) (disk.SourceImage, error) {
 			return disk.SourceImage{}, fmt.Errorf("disk %s: %w", d.File, err)
 		}
 	}
+
+	if err := scope.CheckParts(source); err != nil {
+		return disk.SourceImage{}, fmt.Errorf("disk %s: %w", d.File, err)
+	}
 	return source, nil
 }
 
 // scope returns the files that an import may read.
 func (s *ImportSource) scope() disk.Scope {
-	return disk.Scope{Dirs: []string{s.dir}, DiskDir: s.DiskDir, GuestDisks: s.GuestDisks, AllowsSubdirectories: s.description != ""}
+	return disk.Scope{Dirs: []string{s.dir}, DiskDir: s.DiskDir, GuestDisks: s.GuestDisks, HasDescription: s.description != ""}
 }
 
 func (s *ImportSource) resolveDisk(d Disk) (_ disk.SourceImage, err error) {
@@ -118,7 +122,9 @@ func (s *ImportSource) unpackedFile(name string) (disk.SourceImageFile, error) {
 	if err != nil {
 		return disk.SourceImageFile{}, err
 	}
+	var unpackedFrom string
 	if unpacked, ok := s.decompressed[name]; ok {
+		unpackedFrom = m.path
 		m = unpacked
 	} else if m.compressed {
 		return disk.SourceImageFile{}, fmt.Errorf("%s: %w", name, ErrCompressed)
@@ -128,7 +134,10 @@ func (s *ImportSource) unpackedFile(name string) (disk.SourceImageFile, error) {
 	} else if compression != "" {
 		return disk.SourceImageFile{}, fmt.Errorf("%s: %w", name, ErrCompressed)
 	}
-	return m.file()
+
+	file, err := m.file()
+	file.UnpackedFrom = unpackedFrom
+	return file, err
 }
 
 func (m member) file() (disk.SourceImageFile, error) {

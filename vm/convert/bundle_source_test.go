@@ -15,6 +15,7 @@ func TestWhatAnImportMayRead(t *testing.T) {
 		key() { mkdir -p $(dirname $1); head -c 1M /dev/zero >$1; }
 		over() { qemu-img create -q -u -f qcow2 -b $1 -F $2 $3 1M; }
 		`
+	const flat = "qemu-img create -q -f vmdk -o subformat=monolithicFlat a.vmdk 1M; "
 	const linkedClone = "key i/100/base-100-disk-0.raw; mkdir i/101; chmod 700 i/*; over ../100/base-100-disk-0.raw raw i/101/vm-101-disk-0.qcow2"
 	for _, test := range []struct {
 		made, source, diskDir, file string
@@ -24,6 +25,14 @@ func TestWhatAnImportMayRead(t *testing.T) {
 		{"key vms/db.raw; over vms/db.raw raw a.qcow2", "a.qcow2", "", "a.qcow2", false},
 		{"key db.raw; over db.raw raw web.raw", "web.raw", "", "web.raw", false},
 		{"key db.raw; over db.raw raw web.raw", "a.ovf", "", "web.raw", false},
+		{"key db.raw; over db.raw raw web.raw; gzip web.raw", "a.ovf", "", "web.raw.gz", false},
+		{"key kept.raw; over kept.raw raw a.qcow2", "a.qcow2", "", "a.qcow2", false},
+		{"key base.raw; over base.raw raw a.qcow2", "a.qcow2", ".", "a.qcow2", true},
+		{"key base.raw; over base.raw raw a.qcow2", "a.ovf", "", "a.qcow2", true},
+		{"key base.raw; over base.raw raw a.qcow2", ".", "", "a.qcow2", true},
+		{"key base.raw; chmod a-w base.raw; over base.raw raw a.qcow2", "a.qcow2", "", "a.qcow2", true},
+		{flat + "sed -i s/a-flat.vmdk/kept.raw/ a.vmdk; key kept.raw", "a.ovf", "", "a.vmdk", false},
+		{flat, "a.vmdk", "", "a.vmdk", true},
 		{"key .vms/db.raw", "a.ovf", "", ".vms/db.raw", false},
 		{"key .vms/db.raw; gzip .vms/db.raw", "a.ovf", "", ".vms/db.raw.gz", false},
 		{"key keys/master", "a.ovf", "", "keys/master", false},

@@ -63,7 +63,7 @@ func TestWriteContents(t *testing.T) {
 func TestToolGetsExtentsThatItCannotInherit(t *testing.T) {
 	dir := t.TempDir()
 	imageShell(t, dir, `umask 077; printf '# Disk DescriptorFile\nCID=1\n' >a
-		for n in $(seq 120); do printf %512s $n >e$n; echo "RW 1 FLAT \"e$n\" 0" >>a; done`)
+		for n in $(seq 120); do printf %512s $n >e$n; echo "RW 1 FLAT \"e$n\" 0" >>a; done; chmod a-w e*`)
 	image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
 	if err != nil {
 		t.Fatal(err)

@@ -53,7 +53,7 @@ func inspect(ctx context.Context, tool QEMUImg, path, format string, scope Scope
 	if err != nil {
 		return Image{}, err
 	}
-	if err := rejectImportOnlyFormats(source); err != nil {
+	if err := cmp.Or(scope.CheckParts(source), rejectImportOnlyFormats(source)); err != nil {
 		return Image{}, err
 	}
 	found, err := UntrustedImageConverter{Path: tool.Path}.CheckAndMeasure(ctx, source)
@@ -141,9 +141,10 @@ func InspectExistingDisk(ctx context.Context, tool QEMUImg, path, format string,
 	}
 
 	scope := scopeOf(path, guestDisks)
-	dataErr := checkExisting(scope, deps.Writable)
+	isOwnData := func(data string) error { return checkDataFile(path, data) }
+	dataErr := checkExisting(deps.Writable, scope.Check, isOwnData)
 	scope.AllowsPublic = true // guests share a base image by that means
-	if err := cmp.Or(dataErr, checkExisting(scope, deps.ReadOnly)); err != nil {
+	if err := cmp.Or(dataErr, checkExisting(deps.ReadOnly, scope.Check, scope.checkSetApart)); err != nil {
 		return Image{}, fmt.Errorf("disk %s: %w", path, err)
 	}
 
@@ -169,9 +170,9 @@ func InspectExistingDisk(ctx context.Context, tool QEMUImg, path, format string,
 }
 
 // checkExisting passes over the files that are missing, which the guest's start reports.
-func checkExisting(scope Scope, paths []string) error {
+func checkExisting(paths []string, checkPlace, checkBelongs func(path string) error) error {
 	for _, path := range paths {
-		err := scope.Check(path)
+		err := cmp.Or(checkPlace(path), checkBelongs(path))
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}

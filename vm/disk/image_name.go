@@ -13,6 +13,8 @@ var (
 	// diskName also matches Proxmox VE's volumes, UEFI variables and the state of swtpm.
 	diskName = regexp.MustCompile(`(?i)(\.(raw|img|dd|iso|qcow2?|qed|vmdk|vdi|vhdx?|fd|nvram|permall)|/(vm|base)-\d+-[\w-]+)(\.(gz|xz|zst|bz2))?$`)
 	rawName  = regexp.MustCompile(`(?i)(\.(raw|dd|iso)|-flat\.vmdk|/(vm|base)-\d+-[\w-]+)$`)
+
+	compressedName = regexp.MustCompile(`(?i)\.(gz|xz|zst|bz2)$`)
 )
 
 // looksLikeDisk tells a disk from a key or a document, by its name or its first sector. Where a disk is expected, whole sectors
@@ -45,7 +47,7 @@ func looksLikeDisk(real string, isExpected bool) bool {
 // checkMayRefer refuses to follow the header of what may be a raw disk. Raw disks and qcow2 files are both named .img, but only
 // the former are regularly a whole number of MiB long.
 func checkMayRefer(file SourceImageFile, isProbed bool, reference string) error {
-	for _, path := range []string{file.Path, FollowSymlinks(file.Path)} {
+	for _, path := range []string{file.Path, FollowSymlinks(file.Path), compressedName.ReplaceAllString(file.UnpackedFrom, "")} {
 		mayBeRaw := isProbed && strings.EqualFold(filepath.Ext(path), ".img") && file.Size%(1<<20) == 0
 		if mayBeRaw || rawName.MatchString(path) {
 			return fmt.Errorf("%w: %s is named like a raw disk, but has a header that refers to %.200q, which its guest may have written; "+

@@ -63,6 +63,7 @@ func sparseDescriptor(extent string) []byte {
 // symlink or an overlay.
 func TestReferencedFiles(t *testing.T) {
 	outside := hostDir(t)
+	imageShell(t, outside, "chmod a-w *")
 	for name, test := range map[string]struct{ make, reads string }{
 		"qcow2 backing":      {"qemu-img create -q -f qcow2 -F raw -b $H/f a", "f"},
 		"relative backing":   {"qemu-img create -q -f qcow2 -F qcow2 -b $(realpath --relative-to=. $H)/f.qcow2 a", "f.qcow2"},
@@ -90,7 +91,7 @@ func TestReferencedFiles(t *testing.T) {
 
 		dir = t.TempDir()
 		host := dir
-		imageShell(t, dir, "cp "+outside+"/* .")
+		imageShell(t, dir, "cp "+outside+"/* .; chmod a-w *")
 		makeImage(dir, host)
 		image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
 		if err != nil || !slices.Equal(image.ReferencedPaths, []string{host + "/" + test.reads}) {
@@ -144,7 +145,8 @@ func TestForbiddenReferences(t *testing.T) {
 // header to it.
 func TestRawBackingIsNotProbed(t *testing.T) {
 	dir := hostDir(t)
-	imageShell(t, dir, "qemu-img create -q -f qcow2 -F raw -b f guest.raw; truncate -s 1M guest.raw; qemu-img create -q -f qcow2 -F raw -b guest.raw a")
+	imageShell(t, dir, "qemu-img create -q -f qcow2 -F raw -b f guest.raw; truncate -s 1M guest.raw; chmod a-w guest.raw")
+	imageShell(t, dir, "qemu-img create -q -f qcow2 -F raw -b guest.raw a")
 	image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
 	if err != nil || !slices.Equal(image.ReferencedPaths, []string{dir + "/guest.raw"}) {
 		t.Fatalf("reads %q, %v", image.ReferencedPaths, err)
@@ -178,7 +180,7 @@ func TestDescriptorCodePage(t *testing.T) {
 		printf 'RW 2048 FLAT "B\374ro\200-f001.vmdk" 0\r\n' >>表.vmdk
 		qemu-img create -q -f vmdk 日本-s001.vmdk 2M; qemu-io -c 'write -P 65 1M 64k' 日本-s001.vmdk
 		printf '# Disk DescriptorFile\nencoding="Shift_JIS"\nparentCID=00000012\nparentFileNameHint="\225\134.vmdk"\n' >a
-		printf 'RW 4096 SPARSE "\223\372\226\173-s001.vmdk"\n' >>a`)
+		printf 'RW 4096 SPARSE "\223\372\226\173-s001.vmdk"\n' >>a; chmod a-w *.vmdk`)
 	image, err := InspectImage(t.Context(), QEMUImg{}, dir+"/a")
 	if err != nil {
 		t.Fatal(err)
@@ -225,7 +227,7 @@ func FuzzReadHeader(f *testing.F) {
 func TestInspectInPlaceRejectsOverlayOfDownload(t *testing.T) {
 	host, fetched := hostDir(t), t.TempDir()
 	own := filepath.Dir(fetched)
-	imageShell(t, fetched, "echo {} >.entry.json; qemu-img create -q -f qcow2 -F raw -b "+host+"/f a")
+	imageShell(t, fetched, "echo {} >.entry.json; qemu-img create -q -f qcow2 -F raw -b "+host+"/f a; chmod a-w a "+host+"/f")
 	imageShell(t, own, "chmod a+rx . "+fetched+"; qemu-img create -q -f qcow2 -F qcow2 -b "+fetched+"/a overlay")
 	if image, err := InspectExistingDisk(t.Context(), QEMUImg{}, own+"/overlay", "qcow2"); !errors.Is(err, ErrDownloadNotStandalone) {
 		t.Errorf("the guest would read %q: %v", image.ReferencedPaths, err)
@@ -235,21 +237,25 @@ func TestInspectInPlaceRejectsOverlayOfDownload(t *testing.T) {
 func TestFilesOfADiskThatIsUsedInPlace(t *testing.T) {
 	const overlay = "qemu-img create -q -u -f qcow2 -F raw d/top 1M -b "
 	for made, isAccepted := range map[string]bool{
-		"mv f d/; " + overlay + "f":                                                                                            true,
-		"chmod a+rx . ..; " + overlay + "../f":                                                                                 true,
-		"chmod 700 .; " + overlay + "../f":                                                                                     false,
-		"chmod a+rx . ..; chmod 600 f; ln -s ../f d/link; " + overlay + "link":                                                 false,
-		"chmod a+rx . ..; mv f d/guest; " + overlay + "guest":                                                                  false,
-		"mkdir d/pool; mv f d/pool; : >d/pool/.vmctl-pool; " + overlay + "pool/f":                                              false,
-		"chmod a+rx . ..; cd d; qemu-img create -q -f qcow2 -o data_file=data top 1M; ln -sf ../f data":                        false,
-		`chmod 700 .; printf '` + descriptor + `RW 2048 FLAT "../f" 0\n' >d/b; qemu-img create -q -f qcow2 -F vmdk -b b d/top`: false,
+		"mv f d/; " + overlay + "f":                                                                     true,
+		"chmod a+rx . ..; " + overlay + "../f":                                                          true,
+		"mv f d/; chmod u+w d/f; " + overlay + "f":                                                      false,
+		"chmod a+rx . ..; chmod u+w f; " + overlay + "../f":                                             false,
+		"cd d; qemu-img create -q -f qcow2 -o data_file=$PWD/kept.raw top 1M":                           false,
+		"cd d; qemu-img create -q -f qcow2 -o data_file=$PWD/top.raw top 1M":                            true,
+		"chmod 700 .; " + overlay + "../f":                                                              false,
+		"chmod a+rx . ..; chmod 400 f; ln -s ../f d/link; " + overlay + "link":                          false,
+		"chmod a+rx . ..; mv f d/guest; " + overlay + "guest":                                           false,
+		"mkdir d/pool; mv f d/pool; : >d/pool/.vmctl-pool; " + overlay + "pool/f":                       false,
+		"chmod a+rx . ..; cd d; qemu-img create -q -f qcow2 -o data_file=data top 1M; ln -sf ../f data": false,
+		`chmod 700 .; printf '` + descriptor + `RW 2048 FLAT "../f" 0\n' >d/b; chmod a-w d/b; qemu-img create -q -f qcow2 -F vmdk -b b d/top`: false,
 	} {
 		dir, err := os.MkdirTemp("/tmp", "public")
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer os.RemoveAll(dir)
-		imageShell(t, dir, "mkdir -p host/d; cd host; truncate -s 1M f; "+made)
+		imageShell(t, dir, "mkdir -p host/d; cd host; truncate -s 1M f; chmod a-w f; "+made)
 
 		dir += "/host/d"
 		_, err = InspectExistingDisk(t.Context(), QEMUImg{}, dir+"/top", "qcow2", dir+"/guest")

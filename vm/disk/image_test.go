@@ -35,6 +35,7 @@ func TestInspect(t *testing.T) {
 	imageQemuImg(t, "create", "-q", "-f", "qcow2", "-F", "qcow2", "-b", "base.qcow2", middle) // relative
 	imageQemuImg(t, "create", "-q", "-f", "qcow2", "-F", "qcow2", "-b", middle, top, "3M")
 	imageQemuImg(t, "create", "-q", "-f", "vmdk", dir+"/a.vmdk", "1M")
+	imageShell(t, dir, "chmod a-w base.qcow2 middle.qcow2")
 	tests := []Image{
 		{Path: raw, Format: "raw", Size: imageMib},
 		{Path: base, Format: "qcow2", Size: 2 * imageMib},

@@ -24,8 +24,9 @@ type Scope struct {
 	Dirs       []string // where the file is that the user has named, without symbolic links; it may be a home directory
 	DiskDir    string   // a tree that the user has named as the place of the disks
 	GuestDisks []string
-	// AllowsSubdirectories also admits those of Dirs that are not private. A guest's description may have its disks there.
-	AllowsSubdirectories bool
+	// HasDescription says that the user has named a whole guest. Its disks and their backing files may be any in Dirs, and in those of
+	// their subdirectories that are not private.
+	HasDescription bool
 	// AllowsPublic also admits a file that every user of the host can read.
 	AllowsPublic bool
 }
@@ -62,7 +63,7 @@ func (s Scope) reaches(real string) bool {
 		if !isVisibleBelow(dir, real) {
 			return false
 		}
-		return filepath.Dir(real) == dir || (s.AllowsSubdirectories && !passesPrivateDirectory(dir, real))
+		return filepath.Dir(real) == dir || (s.HasDescription && !passesPrivateDirectory(dir, real))
 	})
 }
 

@@ -20,6 +20,8 @@ type SourceImageFile struct {
 	Offset, Size int64
 	// Info identifies the file at Path as it was when its header was read.
 	Info os.FileInfo
+	// UnpackedFrom is the compressed file of which this is a temporary copy, or "".
+	UnpackedFrom string
 
 	sectorsChanged int64 // of a block device, which has no time of modification
 }

@@ -185,6 +185,7 @@ func TestDamagedImagesSpareTheReplica(t *testing.T) {
 		{name: "a backing file is cut short", reproduce: func(s *site) string {
 			u, base := userDisk{site: s, guest: "overlay", path: filepath.Join(s.dir, "overlay")}, s.writeFile("base", string(dataOf("overlay")))
 			u.runTool("qemu-img", "create", "-f", "qcow2", "-F", "raw", "-b", base, u.path)
+			u.runTool("chmod", "a-w", base)
 			u.mustRun(s.A, "vm", "create", u.guest, "--memory", "32M", "--disk", "8M", "--disk", "format=qcow2,path="+u.path, "--protection", "restart")
 			s.must(lab.Eventually(s.t.Context(), defaultTimeout, func() error { return hasSynced(s.t.Context(), s.A, u.guest, 1) }))
 			s.must(halve(base))

@@ -218,7 +218,7 @@ func TestUntrustedImages(t *testing.T) {
 	runFaults(t, func(s *site) {
 		startStandalone(s)
 		url = s.serveFiles()
-		s.shellInDir(`printf PRIVATE >private; truncate -s 1M private; chmod a+r private
+		s.shellInDir(`printf PRIVATE >private; truncate -s 1M private; chmod a=r private
 			qemu-img create -q -f qcow2 -F raw -b $PWD/private a.qcow2; gzip -k a.qcow2; cp a.qcow2 local.qcow2
 			qemu-img create -q -f qcow2 plain.qcow2 1M; qemu-img create -q -f qcow2 -F raw -b $PWD/private -o cluster_size=512 a.iso
 			printf '\1CD001' | dd of=a.iso bs=2048 seek=16 conv=notrunc,sync status=none

@@ -256,7 +256,7 @@ func TestConflictingPaths(t *testing.T) {
 	const deletes, backing = "whose files vmctl deletes", "is a backing file"
 	runFaults(t, func(s *site) {
 		startStandalone(s)
-		s.shellInDir(`for n in 1 2 3; do qemu-img create -q -f raw base$n 1M; qemu-img create -q -f qcow2 -F raw -b base$n over$n; done
+		s.shellInDir(`for n in 1 2 3; do qemu-img create -q -f raw base$n 1M; qemu-img create -q -f qcow2 -F raw -b base$n over$n; done; chmod a-w base?
 			mkdir ds1 ds2; printf SYSTEM >system; printf DATA >data; truncate -s 1M system data
 			qemu-img convert -O vmdk system ds1/web.vmdk; qemu-img convert -O vmdk data ds2/web.vmdk`)
 		s.writeFile("ds1/web.vmx", `config.version = "8"

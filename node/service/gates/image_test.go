@@ -30,7 +30,7 @@ func imageGuard(name, script string) guard[imageScene] {
 		}
 
 		s.A.InstallQEMUImg()
-		shell("umask 077; mkdir -p inbox/nas; truncate -s 1M secret inbox/payroll")
+		shell("umask 077; mkdir -p inbox/nas; truncate -s 1M secret inbox/payroll; chmod a-w secret")
 		clitest.MustRun(s.A, "vmctl pool add nas dir:"+dir+"/inbox/nas")
 		payroll := agenttest.Spec("payroll", specs.ProtectNone)
 		payroll.Disks = []specs.Disk{{Name: "data", Path: dir + "/inbox/payroll", Format: specs.FormatRaw}}
@@ -65,8 +65,9 @@ func TestReadingAnImage(t *testing.T) {
 		guards: []guard[imageScene]{
 			imageGuard("backing file elsewhere", "overlay $PWD/secret raw"),
 			imageGuard("link to elsewhere", "ln -s ../secret inbox/base; overlay base raw"),
-			imageGuard("extent elsewhere", `printf '# Disk DescriptorFile\nCID=1\nRW 2048 FLAT "../secret" 0\n' >inbox/base; overlay base vmdk`),
-			imageGuard("disk of a guest", "overlay payroll raw"),
+			imageGuard("extent elsewhere", `printf '# Disk DescriptorFile\nCID=1\nRW 2048 FLAT "../secret" 0\n' >inbox/base; chmod a-w inbox/base; overlay base vmdk`),
+			imageGuard("disk of a guest", "chmod a-w inbox/payroll; overlay payroll raw"),
+			imageGuard("disk that no guest here has", "truncate -s 1M inbox/kept.raw; overlay kept.raw raw"),
 			imageGuard("file in a pool", "cp secret inbox/nas/a/removed; overlay nas/a/removed raw"),
 		},
 		ways: []way[imageScene]{
