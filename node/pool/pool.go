@@ -229,7 +229,7 @@ func parseLocation(location string, shared bool) (pool definition, err error) {
 		_, err = disk.ParseRBDPool(location)
 		pool.Shared = true
 	default:
-		err = fmt.Errorf("%q is not of the form dir:PATH, lvmthin:VG/POOL or rbd:POOL", location)
+		err = fmt.Errorf("%q is not of the form dir:PATH, lvmthin:VG/POOL or rbd:USER@POOL", location)
 	}
 	return pool, err
 }

@@ -120,6 +120,11 @@ func (e *Editor) createDiskFile(ctx context.Context, g *guest.Guest, op *guest.O
 	if err != nil {
 		return nil, err
 	}
+	if d.IsShared() {
+		if err := e.storage.CheckSandbox(ctx, "add a disk to "+g.Name(), g.DiskFile(d).Path); err != nil {
+			return nil, err
+		}
+	}
 	var inPool vm.DiskFile
 	if len(pooled) > 0 {
 		inPool = vm.DiskFile{Path: pooled[0].Path, Format: pooled[0].Format}

@@ -19,6 +19,9 @@ import (
 // checkSharedPoolAddable returns an error if this host could not shut the other out of a new shared pool.
 func (s *Service) checkSharedPoolAddable(ctx context.Context, options api.PoolOptions) (warnings []string, _ error) {
 	if ceph, err := disk.ParseRBDPool(options.Location); err == nil {
+		if ceph.User == "" && s.PoolLocations()[options.Name] != options.Location {
+			return nil, s.errNoCephUser("add pool "+options.Name, options.Name, ceph, options.Default)
+		}
 		if err := errors.Join(disk.QEMUImg{Path: s.hardware.Host.QEMUImg}.CheckRBDDriver(ctx), ceph.CheckMayBlocklist(ctx)); err != nil {
 			return nil, api.Errorf(api.Usage, "add pool %s: %v", options.Name, err)
 		}
@@ -42,6 +45,21 @@ func (s *Service) checkSharedPoolAddable(ctx context.Context, options api.PoolOp
 		}
 	}
 	return warnings, nil
+}
+
+// errNoCephUser refuses to give QEMU the key of client.admin unasked.
+func (s *Service) errNoCephUser(operation, poolName string, ceph disk.RBDPool, isDefault bool) error {
+	flags := "--shared"
+	if s.pools.IsShared(poolName) {
+		flags += " --replace"
+	}
+	if isDefault {
+		flags += " --default"
+	}
+
+	return api.Errorf(api.Unsafe, "%s: rbd:%s names no Ceph user, so QEMU would get the key of client.admin", operation, ceph.Name).
+		WithHint("On each host, run `ceph auth get-or-create client.vmctl mon 'profile rbd' osd 'profile rbd pool=%[1]s' -o /etc/ceph/ceph.client.vmctl.keyring`, "+
+			"and `vmctl pool add %[2]s rbd:vmctl@%[1]s %[3]s`. rbd:admin@%[1]s accepts the risk.", ceph.Name, poolName, flags)
 }
 
 // WithVolume returns a new disk with its volume, if the disk is to be created in a shared pool.

@@ -53,10 +53,16 @@ func (s *Service) CheckSurvivesReboot(ctx context.Context, operation, dir string
 	})
 }
 
-// CheckSandbox refuses the disk files that would make QEMU run as root. They need not exist yet.
+// CheckSandbox refuses the disk files that would make QEMU run as root, or as Ceph's admin. They need not exist yet.
 func (s *Service) CheckSandbox(ctx context.Context, operation string, paths ...string) error {
 	for _, path := range paths {
-		err := probe(ctx, filepath.Dir(path), func() error { return checkSandboxGets(path) })
+		ceph, err := disk.ParseRBDPool(filepath.Dir(path))
+		if err == nil && ceph.User == "" {
+			name := s.pools.Of(path)
+			return s.errNoCephUser(operation, name, ceph, s.pools.OrDefault("") == name)
+		}
+
+		err = probe(ctx, filepath.Dir(path), func() error { return checkSandboxGets(path) })
 		if err != nil {
 			return api.Errorf(api.Unsafe, "%s on node %s: %v", operation, s.Node, err)
 		}

@@ -107,3 +107,14 @@ func TestBackupTargetInMemoryNeedsForce(t *testing.T) {
 		n.Must(err)
 	}
 }
+
+func TestCephNeedsANamedUser(t *testing.T) {
+	n := agenttest.New(t)
+	t.Setenv("PATH", "") // no tool of Ceph may run
+
+	_, err := n.Client.AddPool(t.Context(), api.PoolOptions{Name: "ceph", Location: "rbd:guests", Shared: true, DryRun: true})
+	n.WantRefusal(err, api.Unsafe, "vmctl pool add ceph rbd:vmctl@guests --shared")
+
+	n.WantRefusal(n.Storage.CheckSandbox(t.Context(), "create web", "rbd:guests/web"), api.Unsafe, "client.admin")
+	n.Must(n.Storage.CheckSandbox(t.Context(), "create web", "rbd:vmctl@guests/web", "rbd:admin@guests/web"))
+}

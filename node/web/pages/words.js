@@ -214,7 +214,7 @@ export const t = {
   drainText: 'Its guests migrate to other hosts. A protected guest with a PCI card reboots there.',
   endMaintenance: 'End maintenance', returnNamed: node => `Return ${node} to service`, returnText: 'The host accepts guests again.',
   drained: names => `Migrated: ${names}.`, stays: (guest, node, reason) => `${guest} stays on ${node}: ${reason}.`,
-  pool: 'Pool', pools: 'Storage pools', addPool: 'Add a pool', location: 'Location', poolHint: 'dir:PATH, lvmthin:VG/POOL or rbd:POOL',
+  pool: 'Pool', pools: 'Storage pools', addPool: 'Add a pool', location: 'Location', poolHint: 'dir:PATH, lvmthin:VG/POOL or rbd:USER@POOL',
   defaultPool: 'default pool', sharedPool: 'shared',
   isDefaultPool: 'Default for new disks', isSharedPool: 'Shared: all hosts use one copy of each disk',
   available: 'available', unavailable: 'unavailable', free: size => `${size} free`, partOf: (part, all) => `${part} of ${all}`,
