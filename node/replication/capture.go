@@ -110,6 +110,12 @@ func (s *SnapshotCapturer) CaptureLive(ctx context.Context, m *state.Machine, op
 		capture, err = s.captureLive(ctx, m, opts, true)
 	}
 
+	// A user can let the guest run first. A schedule cannot, and its backup is better than none.
+	halted, isHalted := errors.AsType[notExecutingError](err)
+	if isHalted && !opts.Memory && !opts.IsUnattended && !opts.isFreezeOrdered() {
+		return nil, halted.refusal(s.guest.Name())
+	}
+
 	failure, isFreezeFailure := errors.AsType[freezeError](err)
 	isRequired := opts.isFreezeOrdered() && !opts.IsUnattended
 	if !isFreezeFailure || isRequired || ctx.Err() != nil {

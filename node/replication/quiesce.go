@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/replication/checkpoint"
 	"vmctl/node/state"
 	"vmctl/vm"
@@ -59,12 +60,29 @@ func IsFreezeDue(ctx context.Context, m *state.Machine, opts CaptureOptions) boo
 	return err != nil || liveness.SerialPortOpen || m.GuestClockSyncer.GuestAgentStatus().Responding
 }
 
+// notExecutingError is the reason why a guest cannot write its caches to its disks.
+type notExecutingError struct{ state vm.RunState }
+
+func (e notExecutingError) Error() string {
+	return fmt.Sprintf("the guest's state is %s, so what it has saved last may be only in the memory", e.state)
+}
+
+// refusal is for a capture without memory, which would lack that data.
+func (e notExecutingError) refusal(name string) error {
+	advice := "Try again when it runs"
+	if e.state == vm.StatePaused {
+		advice = fmt.Sprintf("Run `vmctl vm unpause %s` first", name)
+	}
+	return model.Errorf(model.Conflict, "capture the disks of %s without its memory: %v", name, e).
+		WithHint("%s. Or take it as it is with `vmctl snapshot create %s --quiesce=false`, and clone or export that snapshot.", advice, name)
+}
+
 // checkExecuting fails for a guest whose agent cannot answer. The lock keeps the pause of a checkpoint from counting.
 func checkExecuting(ctx context.Context, m *state.Machine) error {
 	return m.WithRunStateLock(ctx, func(ctx context.Context) error {
 		runState, err := m.RunState(ctx)
 		if err == nil && runState != vm.StateRunning {
-			return freezeError{fmt.Errorf("the guest's state is %s, so its agent cannot freeze its file systems; try again while it runs", runState)}
+			return freezeError{notExecutingError{runState}}
 		}
 		return err
 	})

@@ -76,6 +76,15 @@ func TestCapturingDisks(t *testing.T) {
 		unattended.except[way] = "a user waits for it"
 	}
 
+	const hasNoMemory, hasMemory = "it saves no memory", "it saves the memory"
+	pausedWithMemory := whilePaused(captureGuard("paused", specs.ProtectNone, &vmtest.GuestAgent{}, captureOutcome{warns: "only in the memory"}, ""))
+	pausedWithMemory.except = map[string]string{"snapshot of disks": hasNoMemory, "clone": hasNoMemory}
+	pausedWithoutMemory := whilePaused(captureGuard("paused, without memory", specs.ProtectNone, &vmtest.GuestAgent{}, captureOutcome{fails: true}, ""))
+	pausedWithoutMemory.except = map[string]string{"snapshot": hasMemory, "backup": hasMemory, "export": hasMemory, "schedule": hasMemory}
+	pausedOnSchedule := whilePaused(captureGuard("paused, on a schedule without memory", specs.ProtectNone, &vmtest.GuestAgent{},
+		captureOutcome{warns: "paused"}, " --no-memory"))
+	pausedOnSchedule.except = unattended.except
+
 	gate[*captureScene]{
 		primitives: []string{"ActivateAtomically", "captureLive", "CaptureLive", "OpenCheckpointView", "SnapshotReplica", "TakeSnapshot", "TakeRecoveryPoint"},
 		ways: []way[*captureScene]{
@@ -118,7 +127,7 @@ func TestCapturingDisks(t *testing.T) {
 				captureOutcome{freezes: 1, fullBackups: 1}, ""),
 			captureGuard("old agent for Windows", specs.ProtectNone, &vmtest.GuestAgent{IsWindows: true, Version: "105.0.2"},
 				captureOutcome{warns: "SQL Server"}, ""),
-			insisting, declining, unattended,
+			insisting, declining, unattended, pausedWithMemory, pausedWithoutMemory, pausedOnSchedule,
 			thawGuard("agent dies in the freeze", "a", func(s *agenttest.Site) { s.A.Restart() }),
 			thawGuard("failover in the freeze", "b", func(s *agenttest.Site) { s.Inject(agenttest.PowerCut, "a") }),
 		},
@@ -158,6 +167,17 @@ func captureGuard(name, level string, agent *vmtest.GuestAgent, want captureOutc
 			}
 		},
 	}
+}
+
+// whilePaused pauses the guest of a guard.
+func whilePaused(g guard[*captureScene]) guard[*captureScene] {
+	arrange := g.arrange
+	g.arrange = func(s *agenttest.Site) *captureScene {
+		scene := arrange(s)
+		clitest.MustRun(s.A, "vmctl vm pause web")
+		return scene
+	}
+	return g
 }
 
 // thawGuard lets a fault strike a frozen guest, which then runs on host.
