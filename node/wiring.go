@@ -430,7 +430,7 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 func (n *Node) wireOtherSites(ctx context.Context, p *parts) error {
 	sites := dr.New(ctx, n.base, n.db, dr.Deps{
 		Pools: p.pools, Hardware: n.hardware, Capacity: p.capacity, Topology: p.topology, Power: p.power, Snapshots: p.snapshots, Cloner: p.cloner,
-		Diverged: n.diverged, Agent: n.ownClient(), ForeignBackups: p.targets.NewestForeign,
+		Migrator: p.migrator, Diverged: n.diverged, Agent: n.ownClient(), ForeignBackups: p.targets.NewestForeign,
 		MarkReplicated: p.targets.MarkReplicated, Dial: n.env.ConsoleSockets().Dial,
 	})
 	attacher := attachments.NewAttacher(n.base, p.editor, p.snapshots, p.targets, sites)
@@ -491,6 +491,6 @@ func (n *Node) collectComponents(p *parts) components.Services {
 		Hardware: n.hardware, Capacity: p.capacity, Devices: n.devices, Storage: p.storage,
 		Membership: n.membership, Reporter: p.reporter, Tiebreaker: n.tiebreaker, Topology: p.topology,
 		Viewer: p.viewer, Status: n.status,
-		Creator: p.creator, Editor: p.editor, Power: p.power, Remover: p.remover, Disks: p.diskEditor, Converter: p.converter,
+		Creator: p.creator, Editor: p.editor, Power: p.power, Remover: p.remover, Disks: p.diskEditor, Converter: p.converter, Pools: p.pools,
 	}
 }

@@ -1,7 +1,9 @@
 package admission
 
 import (
+	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -11,16 +13,41 @@ import (
 
 // CheckAddresses makes all checks of a guest's MAC and IP addresses. oldSpec is the spec that is replaced, or nil.
 func (p Cluster) CheckAddresses(operation string, spec specs.Spec, oldSpec *specs.Spec, allowDuplicate bool) (CheckWarnings, error) {
+	result, err := p.CheckRestoredAddresses(operation, spec, oldSpec, allowDuplicate)
+	if err != nil {
+		return result, err
+	}
+
+	for _, shared := range p.sharedIPs(spec, oldSpec) {
+		switch {
+		case !shared.isOnOneNetwork:
+		case !allowDuplicate:
+			return result, model.Errorf(model.Unsafe, "%s %s: %s", operation, spec.Name, shared.text).
+				WithHint("Choose another address. With --force the command works, but while both guests run, neither can be reached reliably.")
+		default:
+			result.Forced = append(result.Forced, shared.text)
+		}
+	}
+	return result, nil
+}
+
+// CheckRestoredAddresses is CheckAddresses for a guest that has had its addresses before. It only warns of a duplicate IP
+// address, which the user cannot change until the guest is back.
+func (p Cluster) CheckRestoredAddresses(operation string, spec specs.Spec, oldSpec *specs.Spec, allowDuplicate bool) (CheckWarnings, error) {
 	result, err := p.CheckMACs(operation, spec, oldSpec, allowDuplicate)
 	if err != nil {
 		return result, err
+	}
+
+	for _, shared := range p.sharedIPs(spec, oldSpec) {
+		result.warn(shared.text)
 	}
 
 	var before specs.Spec
 	if oldSpec != nil {
 		before = *oldSpec
 	}
-	result.Warnings = slices.Concat(result.Warnings, p.SharedIPWarnings(spec, oldSpec), spec.NetworkWarnings(before))
+	result.Warnings = append(result.Warnings, spec.NetworkWarnings(before)...)
 	return result, nil
 }
 
@@ -68,18 +95,62 @@ func hasNIC(spec specs.Spec, nic specs.NIC) bool {
 	return false
 }
 
-// SharedIPWarnings warns about each static address that another guest has too. It is no error, because the guests
-// may be on separate networks, or never run together. The addresses of oldSpec, if any, are skipped.
-func (p Cluster) SharedIPWarnings(spec specs.Spec, oldSpec *specs.Spec) (warnings []string) {
-	for _, address := range spec.CloudInit.StaticAddresses() {
-		if spec.Template || oldSpec != nil && slices.Contains(oldSpec.CloudInit.StaticAddresses(), address) {
+// sharedIP is a static address that another guest has too.
+type sharedIP struct {
+	text           string
+	isOnOneNetwork bool // otherwise their networks may or may not be connected
+}
+
+// sharedIPs skips the addresses that oldSpec, which may be nil, has on the same network.
+func (p Cluster) sharedIPs(spec specs.Spec, oldSpec *specs.Spec) (list []sharedIP) {
+	added := ipsOf(spec)
+	if oldSpec != nil {
+		before := ipsOf(*oldSpec)
+		added = slices.DeleteFunc(added, func(ip networkIP) bool { return slices.Contains(before, ip) })
+	}
+	if len(added) == 0 {
+		return nil
+	}
+
+	for _, g := range p.Guests {
+		if g.Spec.UUID == spec.UUID {
 			continue
 		}
-		for _, g := range p.Guests {
-			if other := g.Spec; other.UUID != spec.UUID && !other.Template && slices.Contains(other.CloudInit.StaticAddresses(), address) {
-				warnings = append(warnings, fmt.Sprintf("%s has the address %s, which guest %s has too", spec.Name, address, other.Name))
+
+		theirs := ipsOf(g.Spec)
+		for _, ip := range added {
+			text := fmt.Sprintf("%s has the address %s, which guest %s has too", spec.Name, ip.address, g.Spec.Name)
+			switch {
+			case ip.bridge != "" && slices.Contains(theirs, ip):
+				list = append(list, sharedIP{text + ", on the same bridge " + ip.bridge, true})
+			case slices.ContainsFunc(theirs, func(other networkIP) bool { return other.address == ip.address }):
+				list = append(list, sharedIP{text + ". If both are on one network, neither can be reached reliably", false})
 			}
 		}
 	}
-	return warnings
+	return slices.Compact(list)
+}
+
+// networkIP is a static address on a network.
+type networkIP struct {
+	address netip.Addr
+	bridge  string // empty for the user's own tap
+	vlan    int
+}
+
+// ipsOf returns the addresses that cloud-init gives a guest, on each NIC that may carry them. A template never uses its own, and
+// a network behind NAT is private to the guest.
+func ipsOf(spec specs.Spec) (list []networkIP) {
+	if spec.Template {
+		return nil
+	}
+
+	for _, static := range spec.StaticAddresses() {
+		for i, nic := range spec.NICs {
+			if nic.Type != specs.NICUser && (static.NIC == i || static.NIC < 0) {
+				list = append(list, networkIP{static.Addr(), nic.Bridge, cmp.Or(static.VLAN, nic.VLAN)})
+			}
+		}
+	}
+	return list
 }

@@ -191,7 +191,7 @@ func TestApply(t *testing.T) {
 	// Guests outside the files count too.
 	const other = " --memory 16M --after till --ip 10.9.0.5/24 --nic bridge=br0"
 	s.expect(0, "vm create other"+other+",mac=52:54:00:00:09:05")
-	s.expect(0, "vm create twin"+other, "which guest other has too")
+	s.expect(0, "vm create twin --force"+other, "which guest other")
 	for mistake, message := range map[string]string{
 		"name: x\nnics: [{bridge: br0, mac: '52:54:00:00:09:05'}]": "which guest other", "name: till\nrecovery: {after: [other]}": "wait for each other",
 	} {
@@ -199,7 +199,7 @@ func TestApply(t *testing.T) {
 		s.expect(2, "apply -f good -f less.yaml", message, "nothing was changed")
 	}
 	s.write("less.yaml", "name: x\nnics: [{bridge: br0}]\ncloud_init: {ip: [10.9.0.5/24]}")
-	s.expect(0, "apply -f less.yaml --dry-run", "which guest other has too")
+	s.expect(2, "apply -f less.yaml --dry-run", "10.9.0.5, which guest")
 	s.write("less.yaml", "name: other\nstate: absent\n---\nname: twin\nstate: absent")
 	s.expect(0, "apply -f less.yaml")
 

@@ -23,8 +23,9 @@ type Creation struct {
 	Params operation.CreationParams
 	// InstantRestore is stored with the record of the new guest.
 	InstantRestore *records.InstantRestore
-	// HoldsAutostart is stored there too.
+	// HoldsAutostart and DuePools are stored there too.
 	HoldsAutostart bool
+	DuePools       map[string]string
 	// RequiredUUID, if set, makes the creation fail rather than give the guest another UUID.
 	RequiredUUID string
 
@@ -79,6 +80,7 @@ func (c *Creation) AttachTo(g *Guest) {
 		r.Operations = operation.List{record}
 		r.InstantRestore = c.InstantRestore
 		r.HoldsAutostart = c.HoldsAutostart
+		r.DuePools = c.DuePools
 	})
 }
 

@@ -44,6 +44,8 @@ type Guest struct {
 	RenewedGenerationID string `msgpack:"generation_id,omitempty"`
 	// InstantRestore is the instant restore that is streaming the guest's disks, if any.
 	InstantRestore *InstantRestore `msgpack:"filling,omitempty"`
+	// DuePools names, by disk, the pool to which a disk moves once it is streamed. The map is replaced, never modified.
+	DuePools map[string]string `msgpack:"due_pools,omitempty" json:",omitempty"`
 	// Placement is nil in a pair.
 	Placement *Placement `msgpack:"placement,omitempty"`
 	// Takeovers are the latest changes of owner, oldest first.

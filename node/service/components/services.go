@@ -3,6 +3,7 @@ package components
 import (
 	"vmctl/node/guest"
 	"vmctl/node/lease"
+	"vmctl/node/pool"
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
 	"vmctl/node/service/devices"
@@ -39,4 +40,5 @@ type Services struct {
 	Remover    *guests.Remover
 	Disks      *disks.Editor
 	Converter  *disks.Converter
+	Pools      *pool.Manager
 }

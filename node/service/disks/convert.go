@@ -33,7 +33,7 @@ const (
 var errInternalSnapshots = errors.New("the image has internal snapshots")
 
 // Converter turns the qcow2 images of SATA disks into raw files, because flushing them after each write is slow, and
-// some QEMUs cannot do it. It never converts a file that the user supplied (path=).
+// some QEMUs cannot do it. It never converts a file that the user supplied (path=). It also moves streamed disks to their pools.
 type Converter struct {
 	mover *Mover
 
@@ -94,23 +94,35 @@ func (c *Converter) ConvertDue(ctx context.Context) {
 	}
 
 	for _, g := range slices.Concat(running, stopped) {
-		for _, d := range qcow2Disks(g) {
+		for _, d := range g.Spec().Disks {
+			if !c.isDue(g, d) {
+				continue
+			}
+
 			path := g.DiskFile(d).Path
 			last := c.failureOf(path)
-			if ctx.Err() == nil && c.isDue(g, d) && time.Since(last.at) >= last.delay {
+			if ctx.Err() == nil && time.Since(last.at) >= last.delay {
 				c.recordOutcome(path, c.convert(ctx, g, d))
 			}
 		}
+		c.mover.forgetArrivedDisks(g)
 	}
 }
 
 func (c *Converter) isDue(g *guest.Guest, d specs.Disk) bool {
+	if c.mover.duePool(g, d) != "" {
+		return true
+	}
+	if !slices.ContainsFunc(qcow2Disks(g), func(other specs.Disk) bool { return other.Name == d.Name }) {
+		return false
+	}
+
 	now, file := g.State(), g.DiskFile(d)
 	isStreaming := now.Record().InstantRestore != nil
 	if d.Format != specs.FormatQcow2 && c.mover.canFlushWrites(g) { // the user has moved the disk to that format
 		return false
 	}
-	return d.NeedsFlushesIn(file.Format) && file.Path != d.Path && !isStreaming && mayMoveInBackground(now)
+	return file.Path != d.Path && !isStreaming && mayMoveInBackground(now)
 }
 
 func (c *Converter) failureOf(path string) conversionFailure {
@@ -144,12 +156,15 @@ func (c *Converter) convert(ctx context.Context, g *guest.Guest, d specs.Disk) e
 	if errors.Is(err, guest.ErrBusy) || errors.Is(err, replication.ErrGuestNoLongerStopped) {
 		return nil
 	}
+	if err != nil {
+		g.Log.Warn("cannot convert a disk or move it to its pool; vmctl tries again", "disk", d.Name, "error", err)
+	}
 	return err
 }
 
 func (c *Converter) relocate(ctx context.Context, g *guest.Guest, diskName string) error {
 	// The disk may have changed before the operation was admitted.
-	disks := qcow2Disks(g)
+	disks := g.Spec().Disks
 	i := slices.IndexFunc(disks, func(d specs.Disk) bool { return d.Name == diskName })
 	if i < 0 || !c.isDue(g, disks[i]) {
 		return nil
@@ -166,6 +181,10 @@ func (c *Converter) relocate(ctx context.Context, g *guest.Guest, diskName strin
 
 	options := c.inPlace(file.Path)
 	options.Force = hasSnapshots // keepImage saves them
+	if pool := c.mover.duePool(g, disks[i]); pool != "" {
+		options.Pool = pool
+		options.Directory = ""
+	}
 
 	var status api.DiskMove
 	var relocation replication.DiskRelocation

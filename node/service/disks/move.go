@@ -66,7 +66,10 @@ func (m *Mover) MoveDisk(ctx context.Context, guestName, diskName string, option
 	command := guest.Command{Kind: operation.MoveDisk, Params: operation.MoveDiskParams{Disk: diskName}, Attempt: "move disk " + diskName + " of"}
 	err = g.Do(ctx, command, func(ctx context.Context, op *guest.Operation) (err error) {
 		status, err = m.moveDisk(ctx, g, op, diskName, options, progress)
-		return err
+		if err != nil {
+			return err
+		}
+		return forgetDuePool(g, diskName) // the user has chosen its place
 	})
 	return status, err
 }
@@ -256,7 +259,10 @@ func (m *Mover) admit(ctx context.Context, g *guest.Guest, status *api.DiskMove,
 	if err == nil && !staysInPlace {
 		err = m.storage.CheckSandbox(ctx, "move disk "+status.Disk+" of "+spec.Name, relocation.To.Path)
 	}
-	if err == nil && disk.IsInMemory(dir) && !force && !staysInPlace {
+
+	due := g.State().Record().DuePools[status.Disk]
+	isDueThere := due != "" && due == m.pools.Of(relocation.To.Path) // whoever added that pool has accepted its storage
+	if err == nil && disk.IsInMemory(dir) && !force && !staysInPlace && !isDueThere {
 		err = api.Errorf(api.Unsafe, "move disk %s of %s: %s is in the host's memory: the disk would be lost when the host restarts",
 			status.Disk, spec.Name, dir)
 	}

@@ -12,6 +12,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/offsite"
 	"vmctl/node/service"
+	"vmctl/node/service/migration"
 	"vmctl/node/service/snapshots"
 	"vmctl/vm/specs"
 )
@@ -43,20 +44,25 @@ func (s *Service) checkFit(ctx context.Context, verb string, force bool, chosen 
 	return s.fit.Check(ctx, verb, force, arrivals...)
 }
 
-// shortfallOf describes what a guest would miss on this host, compared with its holder's, or returns "".
-func (s *Service) shortfallOf(c candidate, chosen choices) string {
+// shortfallOf describes what a guest would miss on this host, compared with its holder's.
+func (s *Service) shortfallOf(c candidate, chosen choices) specs.Shortfall {
 	var needs specs.NICNeeds
 	if c.progress != nil {
 		needs = c.progress.NICNeeds
 	}
-	return s.Peers.Offer().ShortfallFor(s.arrivalOf(c, chosen).Spec, needs, s.Node).Text
+	return s.Peers.Offer().ShortfallFor(s.arrivalOf(c, chosen).Spec, needs, s.Node)
 }
 
-// checkUnopposed fails if this node's state, or another guest, is in the way of a takeover. as may be empty.
+// checkPromotesHere fails if this node's state, or another guest, is in the way of a promotion. as may be empty.
+func (s *Service) checkPromotesHere(c candidate, as string) error {
+	return cmp.Or(s.Capacity.CheckNodeAcceptsGuests("take over", cmp.Or(as, c.name())), s.checkUnopposed(c, as))
+}
+
+// checkUnopposed fails if another guest, or the former one, is in the way of a takeover. as may be empty.
 func (s *Service) checkUnopposed(c candidate, as string) error {
 	name := s.arrivalOf(c, choices{name: as}).Spec.Name
 	attempt := "take " + name + " over"
-	if err := cmp.Or(c.checkUUIDIsOurs(), specs.CheckGuestName(name), s.Capacity.CheckNodeAcceptsGuests("take over", name)); err != nil {
+	if err := cmp.Or(c.checkUUIDIsOurs(), specs.CheckGuestName(name)); err != nil {
 		return err
 	}
 
@@ -87,10 +93,10 @@ func (s *Service) rehearseChecks(ctx context.Context, list []candidate, chosen c
 	}
 
 	for _, c := range list {
-		if err := s.checkUnopposed(c, ""); err != nil {
+		if err := s.checkPromotesHere(c, ""); err != nil {
 			warnings = append(warnings, refused+": "+describe(err))
 		}
-		if shortfall := s.shortfallOf(c, chosen); shortfall != "" {
+		if shortfall := s.shortfallOf(c, chosen).Text; shortfall != "" {
 			warnings = append(warnings, c.name()+" would not work fully here: "+shortfall)
 		}
 	}
@@ -118,9 +124,9 @@ func (w *worker) prepareMove(ctx context.Context, c candidate, request offsite.M
 		return err
 	}
 
-	missing := w.Hardware.MissingDevices(snap.Spec)
-	if missing != "" {
-		return api.Errorf(api.Conflict, "it would not start: %s", missing).WithHint("Plug the device in, or remove it from the former guest with `vmctl vm set`.")
+	arrival := migration.Arrival{Spec: snap.Spec, Shortfall: w.service.shortfallOf(c, chosen), IsForced: chosen.force}
+	if err := w.Migrator.AdmitArrival(arrival); err != nil {
+		return err
 	}
 
 	size := offsite.Size(chosen.size)
@@ -168,7 +174,7 @@ func (w *worker) updateObstacle(ctx context.Context, st standing) {
 	newest := candidate{standing: st, store: store, point: points[len(points)-1]}
 	if err := w.service.checkFit(ctx, "promote", false, choices{}, newest); err != nil {
 		obstacle = plain("cannot " + describe(err))
-	} else if shortfall := w.service.shortfallOf(newest, choices{}); shortfall != "" {
+	} else if shortfall := w.service.shortfallOf(newest, choices{}).Text; shortfall != "" {
 		obstacle = plain("cannot run it as it runs now: " + shortfall)
 	}
 	if ctx.Err() == nil && obstacle != st.progress.Obstacle {

@@ -231,3 +231,12 @@ func TestOnlyTheDestinationForcesAMove(t *testing.T) {
 		n.WantRefusal(err, api.Conflict, "Plug the device in")
 	})
 }
+
+func TestFailbackKeepsTheOtherSitesTemplateSetting(t *testing.T) {
+	for _, isTemplate := range []bool{false, true} {
+		spec := standing{}.withFormerSettings(specs.Spec{Template: isTemplate}, specs.Spec{Template: !isTemplate})
+		if spec.Template != isTemplate {
+			t.Errorf("a guest that had template %t there returns with %t", isTemplate, spec.Template)
+		}
+	}
+}

@@ -24,7 +24,7 @@ func (s *Service) placedFormerSpec(st standing) *specs.Spec {
 
 	former.Disks = slices.Clone(former.Disks)
 	for i, d := range former.Disks {
-		pool := s.Pools.Of(st.guest.DiskFile(d).Path)
+		pool := cmp.Or(st.guest.State().Record().DuePools[d.Name], s.Pools.Of(st.guest.DiskFile(d).Path))
 		if pool != "" && pool != s.Pools.OrDefault(d.Pool) && !d.IsFirmwareOrTPM() {
 			former.Disks[i].Pool = pool
 		}
@@ -57,7 +57,7 @@ func withoutRemapped(former *specs.Spec, theirs specs.Spec, chosen offsite.Mappi
 func (st standing) withFormerSettings(theirs, former specs.Spec) specs.Spec {
 	spec := records.WithSettingsOf(theirs, former)
 	spec.AllowIn, spec.AllowOut = theirs.AllowIn, theirs.AllowOut // the rules move with the guest
-	spec.Template = theirs.Template || former.Template            // a guest that release 0.4.0 has promoted lacks the mark
+	spec.Template = theirs.Template
 	spec.Locked = theirs.Locked || former.Locked
 	spec.Autostart = spec.Autostart && !spec.Template
 	if st.progress == nil {

@@ -8,7 +8,6 @@ import (
 	"vmctl/node/offsite"
 	"vmctl/node/service/snapshots"
 	"vmctl/snapshot"
-	"vmctl/vm/specs"
 )
 
 // localize returns a point with the spec that the guest gets at this site. name may be empty.
@@ -30,13 +29,6 @@ func (s *Service) localize(st standing, point offsite.Point, name string, extra 
 	}
 	snap.Spec.Name = cmp.Or(name, snap.Spec.Name)
 	snap.Spec = snapshots.WithKnownStartOrder(s.Guests, snap.Spec)
-	for i, d := range snap.Spec.Disks {
-		if pool := s.Pools.OrDefault(d.Pool); s.Pools.HoldsOnlyRaw(pool) || s.Pools.IsShared(pool) {
-			snap.Spec.Disks[i].Pool = specs.LocalPool
-			warnings = append(warnings, fmt.Sprintf("disk %s streams into pool %s; afterwards, run `vmctl vm disk move %s %[1]s %[4]s`",
-				d.Name, specs.LocalPool, snap.Spec.Name, pool))
-		}
-	}
 	if len(unmapped) > 0 {
 		warnings = append(warnings, fmt.Sprintf("%s keeps the names of these networks, which are not mapped: %s", snap.Spec.Name, strings.Join(unmapped, ", ")))
 	}

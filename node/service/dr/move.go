@@ -18,6 +18,7 @@ import (
 	"vmctl/node/offsite"
 	"vmctl/node/operation"
 	"vmctl/node/service"
+	"vmctl/node/service/migration"
 	"vmctl/node/service/snapshots"
 	"vmctl/node/task"
 	"vmctl/snapshot"
@@ -233,6 +234,9 @@ func (w *worker) moveToOtherSite(ctx context.Context, g *guest.Guest, op *guest.
 		}
 	}
 	if err := op.Claim(ctx, "hand over", operation.All); err != nil {
+		return nil, err
+	}
+	if err := migration.CheckMayLeave(g, "hand over"); err != nil {
 		return nil, err
 	}
 	move.Starts = g.ShouldRun()

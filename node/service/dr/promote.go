@@ -160,7 +160,7 @@ func (s *Service) checkPromotable(c candidate, o api.DRPromoteOptions) error {
 			attempt, c.claim.Site, time.Since(c.point.Taken).Round(time.Second)).
 			WithHint("Make sure that it does not run there, and add --confirm-site-off. While both sites work, use `vmctl dr move`.")
 	}
-	return s.checkUnopposed(c, o.As)
+	return s.checkPromotesHere(c, o.As)
 }
 
 // claimByForce begins this site's tenure once the holder has not reported the guest running for a while. That is the commit point.

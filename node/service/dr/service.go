@@ -15,6 +15,7 @@ import (
 	"vmctl/node/service/capacity"
 	"vmctl/node/service/guests"
 	"vmctl/node/service/hardware"
+	"vmctl/node/service/migration"
 	"vmctl/node/service/snapshots"
 	"vmctl/node/service/storage"
 	"vmctl/node/service/topology"
@@ -38,6 +39,7 @@ type Deps struct {
 	Topology  *topology.Service
 	Diverged  *storage.Diverged
 	Power     *guests.Power
+	Migrator  *migration.Migrator
 	Snapshots *snapshots.Service
 	Cloner    *snapshots.Cloner
 	Agent     Agent

@@ -1,8 +1,10 @@
 package gates_test
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -133,4 +135,43 @@ func TestMovingAGuest(t *testing.T) {
 			"node/guest.sharedStorage.failOverForSharedStorage": failover,
 		},
 	}.run(t)
+}
+
+// TestMovingAGuestToAnotherSite has no guard for host labels, which describe the hosts of one site, nor for the destination's
+// diverged disks, which go with the former guest there.
+func TestMovingAGuestToAnotherSite(t *testing.T) {
+	obstacle := func(name, says string, obstruct func(hq *agenttest.Agent)) guard[struct{}] {
+		arrange := func(s *agenttest.Site) struct{} {
+			spec := agenttest.Spec("web", specs.ProtectNone)
+			spec.NICs = []specs.NIC{{Type: specs.NICBridge, Bridge: "br0"}}
+			s.A.Peers.SetOffer(offerWithMTU(9000))
+			runWithSecondSite(s, spec)
+			obstruct(s.Second)
+			return struct{}{}
+		}
+		return guard[struct{}]{name: name, arrange: arrange, judge: func(s *agenttest.Site, _ struct{}, outcome error) {
+			hasStayed := len(s.A.QEMU.Executing()) == 1
+			if hasStayed != (says != "") || !strings.Contains(fmt.Sprint(outcome), says) {
+				s.T.Errorf("the guest has stayed: %t; got %v, want %q", hasStayed, outcome, says)
+			}
+		}}
+	}
+
+	gate[struct{}]{
+		primitives: []string{"AdmitArrival", "CheckMayLeave", "node/service/dr:commitMove"},
+		guards: []guard[struct{}]{
+			obstacle("no obstacle", "", func(*agenttest.Agent) {}),
+			obstacle("maintenance", "in maintenance", func(hq *agenttest.Agent) { clitest.MustRun(hq, "vmctl node maintenance on") }),
+			obstacle("smaller MTU", "MTU of 1500", func(hq *agenttest.Agent) { hq.Peers.SetOffer(offerWithMTU(1500)) }),
+		},
+		ways: []way[struct{}]{{
+			name:    "dr move",
+			callers: []string{"node/service/dr.worker.moveToOtherSite", "node/service/dr.worker.prepareMove"},
+			take:    typeOnA[struct{}]("vmctl dr move web --to hq"),
+		}},
+	}.run(t)
+}
+
+func offerWithMTU(mtu int) specs.Offer {
+	return specs.Offer{Links: map[string]specs.Link{"br0": {Path: []specs.Interface{{Name: "br0", MTU: mtu}}}}}
 }

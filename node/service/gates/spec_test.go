@@ -17,10 +17,11 @@ import (
 
 // specScene has settings that are fine until a rival guest appears.
 type specScene struct {
-	settings string // a patch of plainSpec
-	addRival func(*agenttest.Agent)
-	says     string // a part of the refusal or the warning
-	output   string // of the way's last command
+	settings   string // a patch of plainSpec
+	cloneFlags string // give a clone those of them that it does not inherit
+	addRival   func(*agenttest.Agent)
+	says       string // a part of the refusal or the warning
+	output     string // of the way's last command
 }
 
 const (
@@ -100,6 +101,28 @@ const (
 	getsOwnAddresses  = "a clone gets addresses of its own"
 )
 
+var restoringWays = []string{"import", "snapshot restore", "backup restore", "backup restore of a removed guest", "dr promote", "dr failback"}
+
+// exceptWays excepts the named ways from a guard of IP addresses, and those that set no such address.
+func exceptWays(names []string, why string) map[string]string {
+	except := map[string]string{"nic add": "it sets no IP address", "crash policy": "it changes no setting at all"}
+	for _, name := range names {
+		except[name] = why
+	}
+	return except
+}
+
+// contestAddress gives the rival 10.0.0.9, which settings has too.
+func contestAddress(settings string) func(*agenttest.Site) *specScene {
+	addRival := func(n *agenttest.Agent) {
+		_, err := n.Creator.Create(n.T.Context(), patched(n, "name: rival", "nics: [{bridge: br0}]", "cloud_init: {ip: [10.0.0.9/24]}"), true)
+		n.Must(err)
+	}
+	return func(*agenttest.Site) *specScene {
+		return &specScene{settings: contestedNIC + "\n" + settings, cloneFlags: " --ip 10.0.0.9/24", addRival: addRival, says: "10.0.0.9, which guest"}
+	}
+}
+
 var specGuards = []guard[*specScene]{
 	{
 		name: "MAC address",
@@ -113,21 +136,26 @@ var specGuards = []guard[*specScene]{
 		except: map[string]string{"clone": getsOwnAddresses},
 	},
 	{
-		name: "IP address",
-		arrange: func(*agenttest.Site) *specScene {
-			const address = "cloud_init: {ip: [10.0.0.9/24]}"
-			addRival := func(n *agenttest.Agent) { n.MustCreate(patched(n, "name: rival", "nics: [{bridge: br0}]", address)) }
-			return &specScene{settings: contestedNIC + "\n" + address, addRival: addRival, says: "which guest rival has too"}
-		},
+		name:    "new IP address",
+		arrange: contestAddress("cloud_init: {ip: [10.0.0.9/24]}"),
+		judge:   judgeRefused,
+		except:  exceptWays(restoringWays, "it restores an address that the guest has had"),
+	},
+	{
+		name:    "new IP address in a network configuration",
+		arrange: contestAddress(`cloud_init: {ip: [], network_config: "{version: 2, ethernets: {eth0: {addresses: [10.0.0.9/24]}}}"}`),
+		judge:   judgeRefused,
+		except:  exceptWays(restoringWays, "it restores an address that the guest has had"),
+	},
+	{
+		name:    "restored IP address",
+		arrange: contestAddress("cloud_init: {ip: [10.0.0.9/24]}"),
 		judge: func(s *agenttest.Site, c *specScene, outcome error) {
 			if outcome != nil || !strings.Contains(c.output, c.says) {
 				s.T.Errorf("got %v and %q, want a warning with %q", outcome, c.output, c.says)
 			}
 		},
-		except: map[string]string{
-			"clone": getsOwnAddresses, "nic add": "it sets no IP address", "crash policy": "it changes no setting at all",
-			"pending change": "the start that makes the change warns",
-		},
+		except: exceptWays([]string{"create", "set", "pending change", "apply", "clone"}, "it restores nothing"),
 	},
 	{
 		name: "memory",
@@ -196,7 +224,7 @@ var specWays = []way[*specScene]{
 		name: "clone",
 		take: func(s *agenttest.Site, c *specScene) error {
 			s.A.MustCreate(patched(s.A, c.settings))
-			return c.against(s.A, "vmctl vm clone web copy")
+			return c.against(s.A, "vmctl vm clone web copy"+c.cloneFlags)
 		},
 	},
 	{
@@ -279,13 +307,14 @@ func TestSpecGate(t *testing.T) {
 			// These give a guest its spec. The records that are updated in place are all named r.
 			"r.Spec=", "r.Spec.Name=", "storeSpec", "Restorer.Restore", "NewGuestAtEpoch", "NewGuestFromFiles",
 			// These are the gate and its checks, of which there must be no copies.
-			"Proposal", "CheckClusterConstraints", "CheckAddresses", "CheckMACs", "SharedIPWarnings", "checkLockedDisksStay",
+			"Proposal", "CheckClusterConstraints", "CheckAddresses", "CheckRestoredAddresses", "CheckMACs", "sharedIPs", "checkLockedDisksStay",
 		},
 		guards: specGuards,
 		ways:   specWays,
 		exempt: map[string]string{
-			"node/service/guests.SpecGate.Admit":    "it is the gate",
-			"node/admission.Cluster.CheckAddresses": "it is a part of the gate",
+			"node/service/guests.SpecGate.Admit":            "it is the gate",
+			"node/admission.Cluster.CheckAddresses":         "it is a part of the gate",
+			"node/admission.Cluster.CheckRestoredAddresses": "it is a part of the gate",
 
 			editorCallers + "storeNameInStep":          "it passes the gate, but a name is nothing that a guard judges",
 			"node/service/disks.Mover.planSharedMove":  "it passes the gate, but a disk's pool is nothing that a guard judges",

@@ -92,8 +92,9 @@ type creation struct {
 	createOptions
 	op            *guest.Creation
 	spec          specs.Spec
-	requestedNICs []specs.NIC // as the user gave them, without defaults
-	hasNewUUID    bool        // the requested UUID could not be used yet
+	requestedNICs []specs.NIC  // as the user gave them, without defaults
+	wantedDisks   []specs.Disk // with the pools in which they end
+	hasNewUUID    bool         // the requested UUID could not be used yet
 	warnNoKVM     func()
 	isAdmitted    bool
 	images        vm.SourceImages
@@ -191,7 +192,7 @@ func (c *Creator) prepare(ctx context.Context, n *creation, host vm.Host) (err e
 	n.spec.Recovery.Home = cmp.Or(n.spec.Recovery.Home, c.Node)
 	var defaultNotes, poolNotes, deviceNotes []string
 	if !n.fresh {
-		n.spec, poolNotes = c.storage.DropUnknownPools(n.spec)
+		poolNotes = c.choosePools(n)
 		n.spec, deviceNotes = c.devices.DropUnavailable(n.spec)
 	}
 	if n.spec, err = c.devices.Resolve(n.spec, specs.Spec{}); err != nil {
@@ -205,6 +206,20 @@ func (c *Creator) prepare(ctx context.Context, n *creation, host vm.Host) (err e
 		return api.Errorf(api.Usage, "create %s: %v", n.spec.Name, err).WithHint("To see what this host lacks, use `vmctl doctor`.")
 	}
 	return nil
+}
+
+// choosePools decides where the disks of a restored or cloned guest are created.
+func (c *Creator) choosePools(n *creation) (warnings []string) {
+	protection := n.spec.Protection
+	if n.op.InstantRestore != nil {
+		protection = n.op.InstantRestore.Protection
+	}
+	n.spec, warnings = c.storage.DropUnknownPools(n.spec, protection)
+	n.wantedDisks = n.spec.Disks
+
+	var more []string
+	n.spec, n.op.DuePools, more = c.storage.WithInterimPool(n.spec)
+	return append(warnings, more...)
 }
 
 // admit checks that the guest fits. It then reserves the guest's disk space until unreserve, and counts the guest as
@@ -225,6 +240,7 @@ func (c *Creator) admit(ctx context.Context, n *creation) (unreserve, untrack fu
 	if err != nil {
 		return nil, nil, err
 	}
+	n.spec = c.storage.WithFinalPools(n.spec, n.wantedDisks, n.op.DuePools)
 	n.guest = c.Guests.NewGuestAtEpoch(n.spec, epoch, pooled...)
 	layout := storage.CreationLayout(n.guest)
 	if n.fresh { // a restore may be a site's failover, which must not depend on the sandbox
@@ -265,7 +281,8 @@ func (c *Creator) checkUnique(ctx context.Context, spec specs.Spec) error {
 
 // checkFits inspects the guest's source images, and checks the guest against the cluster and its capacity.
 func (c *Creator) checkFits(ctx context.Context, n *creation) (err error) {
-	n.warnings, err = c.gate().Admit(ctx, Proposal{Verb: "create", Spec: n.spec, IsStored: !n.fresh, Force: n.force})
+	isClone := !n.fresh && n.op.Stored().Kind == operation.Clone
+	n.warnings, err = c.gate().Admit(ctx, Proposal{Verb: "create", Spec: n.spec, IsStored: !n.fresh, IsClone: isClone, Force: n.force})
 	if err != nil {
 		return err
 	}

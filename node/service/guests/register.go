@@ -327,7 +327,7 @@ func (r *Registrar) buildGuest(ctx context.Context, f orphanDir, name string) (g
 			return nil, nil, err
 		}
 	}
-	addresses, err := r.capacity.Input().CheckAddresses("register", spec, nil, true) // only warn of duplicates: the guest already had these MAC addresses
+	addresses, err := r.capacity.Input().CheckRestoredAddresses("register", spec, nil, true) // only warn of duplicates: the guest already had these MAC addresses
 	return g, addresses.Warnings, err
 }
 

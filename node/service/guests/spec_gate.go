@@ -43,7 +43,8 @@ type Proposal struct {
 	Guest *guest.Guest // nil for a new guest
 	// IsStored says that the spec comes from a snapshot or a backup, which must be restorable on a host with another CPU or QEMU.
 	IsStored bool
-	Force    bool // a duplicate MAC address and a lack of failover capacity only give warnings
+	IsClone  bool // it is stored, but its addresses are new
+	Force    bool // a duplicate address and a lack of failover capacity only give warnings
 }
 
 // old returns the spec that is replaced, or nil.
@@ -53,6 +54,9 @@ func (p Proposal) old() *specs.Spec {
 	}
 	return new(p.Guest.Spec())
 }
+
+// isRestore reports whether the guest has had the proposed addresses before.
+func (p Proposal) isRestore() bool { return p.IsStored && !p.IsClone }
 
 // needsCapacity reports whether the proposal changes what the hosts must hold ready. A stopped guest is admitted when it starts,
 // except that a new one should learn early that it cannot be protected.
@@ -94,15 +98,22 @@ func (gate SpecGate) Admit(ctx context.Context, p Proposal) (warnings []string, 
 		return nil, err
 	}
 
+	before := *cmp.Or(old, new(specs.Spec))
 	if !p.IsStored {
-		before := *cmp.Or(old, new(specs.Spec))
-		err = cmp.Or(checkHostAccess(p.Verb, spec, before), gate.hardware.CheckAddressesAreFree(p.Verb, spec, before))
+		err = checkHostAccess(p.Verb, spec, before)
+	}
+	if err == nil && !p.isRestore() {
+		err = gate.hardware.CheckAddressesAreFree(p.Verb, spec, before)
 	}
 	if err != nil {
 		return nil, err
 	}
 
-	addresses, err := cluster.CheckAddresses(p.Verb, spec, old, p.Force)
+	checkAddresses := cluster.CheckAddresses
+	if p.isRestore() {
+		checkAddresses = cluster.CheckRestoredAddresses
+	}
+	addresses, err := checkAddresses(p.Verb, spec, old, p.Force)
 	if err != nil {
 		return nil, err
 	}

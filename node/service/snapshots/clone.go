@@ -34,7 +34,7 @@ func (c *Cloner) CloneGuest(ctx context.Context, guestName string, options api.C
 		return work, api.Errorf(api.Usage, "clone %s: a clone with a new identity must boot", guestName).
 			WithHint("`vmctl snapshot clone --memory` resumes a copy.")
 	}
-	if _, err := c.withCloneAddresses(g.Spec(), g.Spec(), options); err != nil {
+	if _, err := withCloneAddresses(g.Spec(), g.Spec(), options); err != nil {
 		return work, err
 	}
 	if err := errors.Join(c.CheckNewGuestName(options.Name), c.capacity.CheckNodeAcceptsGuests("create", options.Name)); err != nil {
@@ -115,7 +115,7 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)
 	}
-	if spec, err = c.withCloneAddresses(spec, snap.Spec, options); err != nil {
+	if spec, err = withCloneAddresses(spec, snap.Spec, options); err != nil {
 		return work, err
 	}
 	for i, nic := range spec.NICs {
@@ -186,21 +186,13 @@ func (c *Cloner) createClone(ctx context.Context, op *guest.Creation, vmName str
 
 // withCloneAddresses gives a clone the requested addresses. It inherits the original's DNS servers, and the
 // gateways that it can reach.
-func (c *Cloner) withCloneAddresses(clone, original specs.Spec, options api.CloneOptions) (specs.Spec, error) {
+func withCloneAddresses(clone, original specs.Spec, options api.CloneOptions) (specs.Spec, error) {
 	if len(options.IP)+len(options.DNS) == 0 && options.Gateway == "" {
 		return clone, nil
 	}
 	clone.CloudInit = original.CloudInit.ForCloneAt(options.IP, options.Gateway, options.DNS)
 	if problems := clone.CloudInit.Check(len(clone.NICs)); len(problems) > 0 {
 		return clone, &specs.SpecError{Name: options.Name, Problems: problems}
-	}
-	for _, g := range c.Guests.List() {
-		for _, address := range clone.CloudInit.StaticAddresses() {
-			if other := g.Spec(); slices.Contains(other.CloudInit.StaticAddresses(), address) && !other.Template && !options.Force {
-				return clone, api.Errorf(api.Conflict, "clone %s: guest %s has the address %s", original.Name, other.Name, address).
-					WithHint("Give another --ip, or use --force.")
-			}
-		}
 	}
 	return clone, nil
 }

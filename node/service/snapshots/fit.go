@@ -136,7 +136,7 @@ func checkAddresses(verb string, a Arrival, spec specs.Spec, cluster admission.C
 		spec.UUID = former.UUID
 	}
 
-	_, err := cluster.CheckAddresses(verb, spec, former, false)
+	_, err := cluster.CheckRestoredAddresses(verb, spec, former, false)
 	if err != nil {
 		return api.AsError(err).WithHint("Give the other guest another MAC address, or accept the duplicate with --force.")
 	}

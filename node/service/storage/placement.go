@@ -100,8 +100,8 @@ func CreationLayout(g *guest.Guest) vm.Layout {
 }
 
 // DropUnknownPools clears the pools that the hosts do not have from the spec of a restored or cloned
-// guest. A backup must be restorable at another site.
-func (s *Service) DropUnknownPools(spec specs.Spec) (_ specs.Spec, warnings []string) {
+// guest. A backup must be restorable at another site. protection is the one that the guest has in the end.
+func (s *Service) DropUnknownPools(spec specs.Spec, protection specs.Protection) (_ specs.Spec, warnings []string) {
 	info := s.Peers.Info(s.Peers.PartnerOf(spec.UUID))
 	spec.Disks = slices.Clone(spec.Disks)
 	for i := range spec.Disks {
@@ -111,9 +111,8 @@ func (s *Service) DropUnknownPools(spec specs.Spec) (_ specs.Spec, warnings []st
 			d.Pool = ""
 		}
 		name := s.PoolOfNewDisk(*d)
-		if s.pools.HoldsOnlyRaw(name) && d.Format != specs.FormatRaw || s.pools.IsShared(name) && spec.Protection.ResumesOnFailover() {
-			warnings = append(warnings,
-				fmt.Sprintf("pool %s does not allow the format or the protection of disk %s, so it is in pool %s", name, d.Name, specs.LocalPool))
+		if s.pools.IsShared(name) && protection.ResumesOnFailover() {
+			warnings = append(warnings, fmt.Sprintf("pool %s does not allow the protection of disk %s, so it is in pool %s", name, d.Name, specs.LocalPool))
 			d.Pool = specs.LocalPool
 		}
 		if s.pools.IsShared(s.PoolOfNewDisk(*d)) {
@@ -128,6 +127,47 @@ func (s *Service) DropUnknownPools(spec specs.Spec) (_ specs.Spec, warnings []st
 		}
 	}
 	return spec, warnings
+}
+
+// WithInterimPool puts the qcow2 overlays of an instant restore into the state directory if their pools hold only raw disks. due
+// names those pools by disk.
+func (s *Service) WithInterimPool(spec specs.Spec) (_ specs.Spec, due map[string]string, warnings []string) {
+	spec.Disks = slices.Clone(spec.Disks)
+	for i, d := range spec.Disks {
+		name := s.PoolOfNewDisk(d)
+		if d.Format == specs.FormatRaw || !s.pools.HoldsOnlyRaw(name) {
+			continue
+		}
+
+		spec.Disks[i].Pool = specs.LocalPool
+		if spec.IsRecoveryTestGuest() { // it is about to be removed
+			continue
+		}
+
+		if due == nil {
+			due = map[string]string{}
+		}
+		due[d.Name] = name
+
+		when := "afterwards"
+		if s.pools.IsShared(name) {
+			when = "when the guest is next stopped"
+		}
+		warnings = append(warnings, fmt.Sprintf("disk %s streams into pool %s, and moves to pool %s %s", d.Name, specs.LocalPool, name, when))
+	}
+	return spec, due, warnings
+}
+
+// WithFinalPools undoes WithInterimPool in the spec of disks that have been placed, so that their replicas go to the right pools.
+// A shared pool enters the spec only with the move.
+func (s *Service) WithFinalPools(spec specs.Spec, wanted []specs.Disk, due map[string]string) specs.Spec {
+	spec.Disks = slices.Clone(spec.Disks)
+	for i, d := range wanted {
+		if due[d.Name] != "" && !s.pools.IsShared(due[d.Name]) {
+			spec.Disks[i].Pool = d.Pool
+		}
+	}
+	return spec
 }
 
 // ReplicaSpace returns the free space of a node's pool for a replica, and the pool's name. An empty name selects the

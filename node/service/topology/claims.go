@@ -35,7 +35,8 @@ func (t *grown) ClaimNewGuest(ctx context.Context, n NewGuest) (_ specs.Spec, re
 		if !slices.Contains(t.Peers.Reachable(), spec.Protection.ReplicaOn) { // a backup may name this node, a dead one or one at another site
 			spec.Protection.ReplicaOn = ""
 		}
-		tentative, _ = t.storage.DropUnknownPools(spec)
+		tentative, _ = t.storage.DropUnknownPools(spec, spec.Protection)
+		tentative, _, _ = t.storage.WithInterimPool(tentative)
 		tentative, _ = t.devices.DropUnavailable(rules{&t.Base}.withoutUnmetLabels(tentative))
 	}
 	release, err := t.claimGuest(ctx, "create", tentative.WithDefaults(t.hardware.WithPartner(n.Host, spec.UUID)), n.Force)
