@@ -169,6 +169,7 @@ func TestMovingAGuestToAnotherSite(t *testing.T) {
 			callers: []string{"node/service/dr.worker.moveToOtherSite", "node/service/dr.worker.prepareMove"},
 			take:    typeOnA[struct{}]("vmctl dr move web --to hq"),
 		}},
+		exempt: map[string]string{"node/service/migration.Migrator.admitMove": "it is the gate within a site"},
 	}.run(t)
 }
 

@@ -35,13 +35,12 @@ func (m *Migrator) admitMove(ctx context.Context, g *guest.Guest, mv move) (warn
 		return nil, api.Errorf(api.Conflict, "migrate %s: node %s has no peer", name, m.Node).WithHint("See `vmctl cluster join --help`.")
 	}
 
-	restore := now.PendingRestore()
-	if restore != nil && !now.IsRunning() { // a move begins a new epoch, which would invalidate the restore
-		return nil, api.Errorf(api.Conflict, "migrate %s: the restore of snapshot %s is not complete", name, restore.Name).
-			WithHint("Complete it with `vmctl vm start %s`.", name)
+	err := CheckMayLeave(g, "migrate "+name)
+	if err != nil {
+		return nil, err
 	}
 
-	err := m.syncForMove(ctx, name, to)
+	err = m.syncForMove(ctx, name, to)
 	if err != nil {
 		return nil, err
 	}
@@ -108,21 +107,16 @@ func (m *Migrator) syncForMove(ctx context.Context, name, to string) error {
 
 // checkHost checks the destination's state, labels, hardware and networks.
 func (m *Migrator) checkHost(g *guest.Guest, mv move, to string, found *findings) {
-	found.add(m.Peers.CheckAcceptsGuests(to), false)
+	there := offer{
+		node: to, refusal: m.Peers.CheckAcceptsGuests(to),
+		missing: m.Peers.Info(to).MissingPrerequisites[g.ID], shortfall: m.Peers.Shortfall(g.Spec(), to),
+	}
+	isActive := g.IsRunning() || g.ShouldRun()
+	mayLoseTraffic := mv.isForced || mv.isUrgent || !isActive || m.uplinks.IsCutOff(g)
+	there.check(g.Name(), mayLoseTraffic, found)
 
 	if !mv.isForced && !mv.isUrgent { // the caller warns of the rules that the guest breaks
 		found.add(m.topology.CheckHostLabels(g.Spec(), to), false)
-	}
-
-	missing := m.Peers.Info(to).MissingPrerequisites[g.ID]
-	shortfall := m.Peers.Shortfall(g.Spec(), to)
-	isActive := g.IsRunning() || g.ShouldRun()
-	mayLoseTraffic := mv.isForced || mv.isUrgent || !isActive || m.uplinks.IsCutOff(g)
-	switch {
-	case missing != "" || shortfall.PreventsStart || (shortfall.Text != "" && !mayLoseTraffic):
-		found.add(fmt.Errorf("node %s is missing prerequisites: %s", to, cmp.Or(missing, shortfall.Text)), false)
-	case shortfall.Text != "":
-		found.add(fmt.Errorf("%s would not work fully on node %s: %s", g.Name(), to, shortfall.Text), true)
 	}
 
 	found.add(m.uplinks.CheckPartner(g), mv.isForced || m.Self.IsDown())
