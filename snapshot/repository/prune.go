@@ -439,7 +439,7 @@ func (p *pruner) remove(ctx context.Context, packs []int) error {
 	r := p.r
 	d := notice{Kind: noticeCondemned}
 	for _, i := range packs {
-		d.Packs = append(d.Packs, p.table.packs[i].id.String())
+		d.Packs = append(d.Packs, p.pack(i).id.String())
 	}
 	if err := r.putNotice(ctx, &d); err != nil {
 		return err
@@ -457,7 +457,7 @@ func (p *pruner) remove(ctx context.Context, packs []int) error {
 	}
 	d.Packs, d.After = nil, writers
 	for _, i := range packs {
-		pack := p.table.packs[i]
+		pack := p.pack(i)
 		if needed[i] || !p.canDelete(pack.id, writers) {
 			d.Packs = append(d.Packs, pack.id.String())
 			p.result.Waiting += pack.size
@@ -474,6 +474,13 @@ func (p *pruner) remove(ctx context.Context, packs []int) error {
 		return r.putNotice(ctx, &d)
 	}
 	return r.removeNotice(ctx, d.id)
+}
+
+// pack reads a row of the table, which a writer in this process may be changing.
+func (p *pruner) pack(i int) packState {
+	p.r.mu.RLock()
+	defer p.r.mu.RUnlock()
+	return p.table.packs[i]
 }
 
 // activeWriters returns the lock IDs of the running snapshot writers. It ignores the age of a lock,
