@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"vmctl/node/guest"
 	"vmctl/node/state/statetest"
 )
 
@@ -14,7 +15,9 @@ import (
 func TestLockedUserFileIsNotReplaced(t *testing.T) {
 	dir := t.TempDir()
 	statetest.LockDir(t, dir)
-	if err := new(Mover).checkReplaceable(nil, dir+"/own.raw"); !strings.Contains(fmt.Sprint(err), "is locked") {
+	g := &guest.Guest{Guest: statetest.NewGuest(t, "a").Guest}
+	err := new(Mover).checkReplaceable(g, dir+"/own.raw")
+	if !strings.Contains(fmt.Sprint(err), "is locked") {
 		t.Errorf("got %v", err)
 	}
 }
