@@ -161,11 +161,21 @@ func (p Platform) ReattachTaps(s specs.Spec) (bridges []string, err error) {
 }
 
 // ConnectNICs brings up the links of a machine that was started with StartOptions.NICsDisconnected. current is the guest's
-// spec, whose rules may have changed since that start.
-func (m *Machine) ConnectNICs(current specs.Spec) error {
+// spec, whose rules may have changed since that start. connections is the list of a network.ConnTracker on its former host.
+func (m *Machine) ConnectNICs(current specs.Spec, connections []byte) error {
 	if err := m.ApplyNICRules(current); err != nil {
 		return err
 	}
+
+	spec := m.Spec()
+	taps := make([]string, len(spec.NICs))
+	for i := range taps {
+		taps[i] = spec.TapName(i)
+	}
+	if err := network.AdoptConnections(taps, connections); err != nil {
+		m.platform.Log.Warn("the guest's firewall may block its open connections", "vm", spec.Name, "error", err)
+	}
+
 	return setLinks(m.platform.Network, m.Spec(), network.LinkUp)
 }
 

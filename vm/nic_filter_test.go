@@ -92,7 +92,7 @@ func TestStandbyGetsTheCurrentRulesBeforeItConnects(t *testing.T) {
 	standby := NewMachine(p, s, Layout{}, nil)
 
 	s.AllowIn = []string{"tcp:5432"}
-	must(t, standby.ConnectNICs(s))
+	must(t, standby.ConnectNICs(s, nil))
 	if got := fmt.Sprint(recorder.whenConnected.In.Rules); got != "[tcp:5432]" {
 		t.Errorf("it was connected with the rules %s", got)
 	}

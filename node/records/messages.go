@@ -165,6 +165,8 @@ type PostCopyRequest struct {
 type PostCopyDeviceState struct {
 	Devices []byte `msgpack:"devices"`
 	Ran     bool   `msgpack:"ran"` // the guest was running and is to be resumed
+	// Connections lists the guest's open network connections; see package vm/network.
+	Connections []byte `msgpack:"connections,omitempty"`
 }
 
 // PostCopyAbort tells the destination that the guest stays on the source.

@@ -71,7 +71,8 @@ func (s *Primary) SwitchOverPostCopy(ctx context.Context, m *state.Machine, hook
 		if err := ramStore.Stage(s.guest.ID, token, layout.RAMPath()); err != nil {
 			return err
 		}
-		if err := transport.Call(conn, records.PostCopyDeviceState{Devices: devices, Ran: wasRunning}, &struct{}{}); err != nil {
+		deviceState := records.PostCopyDeviceState{Devices: devices, Ran: wasRunning, Connections: m.Connections.Load().EncodedConnections()}
+		if err := transport.Call(conn, deviceState, &struct{}{}); err != nil {
 			return fmt.Errorf("load the guest's devices on %s: %w", s.guest.DescribePartner(), err)
 		}
 		return nil

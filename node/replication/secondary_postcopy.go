@@ -47,12 +47,13 @@ type incomingMigration struct {
 	ready       chan error    // receives the result of starting the incoming QEMU; capacity 1
 	requestDone chan struct{} // closed when servePostCopy has finished with the source's connection
 
-	mu         sync.Mutex
-	machine    *state.Machine
-	pull       *postcopy.MemoryPull
-	loaded     bool
-	wasRunning bool // the guest was running, not paused, when the source stopped it
-	aborted    bool
+	mu          sync.Mutex
+	machine     *state.Machine
+	pull        *postcopy.MemoryPull
+	loaded      bool
+	wasRunning  bool // the guest was running, not paused, when the source stopped it
+	aborted     bool
+	connections []byte // set with loaded
 }
 
 // incomingSlot passes an incoming post-copy migration from the connection handler to
@@ -149,7 +150,7 @@ func (s PostCopyEndpoint) loadDevices(ctx context.Context, a *incomingMigration,
 	close(loaded)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.loaded = true
+	a.loaded, a.connections = true, deviceState.Connections
 	return nil
 }
 
@@ -260,7 +261,7 @@ func (s PostCopyEndpoint) reportMemoryLost(why error) {
 
 func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.TakeOver, a *incomingMigration, m *state.Machine) error {
 	a.mu.Lock()
-	loaded, wasRunning, p := a.loaded, a.wasRunning, a.pull
+	loaded, wasRunning, p, connections := a.loaded, a.wasRunning, a.pull, a.connections
 	a.mu.Unlock()
 	if !loaded || failover.Epoch != a.memory.Epoch+1 {
 		return errors.New("a failover happened before the post-copy switchover was complete")
@@ -268,7 +269,7 @@ func (s PostCopyEndpoint) activateIncoming(ctx context.Context, failover ha.Take
 	if err := s.confirmSwitchover(ctx, a); err != nil {
 		return err
 	}
-	if err := m.ConnectNICs(s.guest.Spec()); err != nil { // connect the NICs early, because a bridge takes a moment to start forwarding
+	if err := m.ConnectNICs(s.guest.Spec(), connections); err != nil { // connect the NICs early, because a bridge takes a moment to start forwarding
 		return err
 	}
 	if err := run.BlockNetworkOutputIfRequired(ctx, s.guest, m); err != nil {

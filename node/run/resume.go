@@ -88,7 +88,7 @@ func (s *SavedState) startFill(ctx context.Context) (wait func(abort bool) error
 func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, epoch uint64, saved SavedState) error {
 	// Attach the NICs first, because a bridge takes a moment to start forwarding on a new port, and
 	// the guest's first packets must not be lost. The NICs send nothing until the guest continues.
-	if err := m.ConnectNICs(g.Spec()); err != nil {
+	if err := m.ConnectNICs(g.Spec(), saved.Connections); err != nil {
 		return err
 	}
 	if err := m.LoadDeviceState(ctx, saved.Devices, saved.RAM); err != nil {

@@ -98,12 +98,14 @@ func (t *connTable) list() []connInfo {
 // order: its kind; one byte with the flag encodedIPv6 and the number of VLAN tags; the tags; both MAC
 // addresses; and the IP address and port of each end.
 //
-// The kind of an open connection is the index of its NIC.
+// The kind of an open connection is the index of its NIC. The entries of the NIC's filter have kinds of their own.
 const (
-	entryClosed         = 0x80 // added to the index of the NIC
-	entryOpenedByClient = 0xfd // applies to the connections that follow; a list begins in this state
-	entryOpenedByGuest  = 0xfe
-	entryListStart      = 0xff // later entries do not close the connections of earlier lists
+	entryOpenInFilter      = 0x40 // added to the index of the NIC
+	entryTransientInFilter = 0x50 // likewise
+	entryClosed            = 0x80 // added to the index of the NIC
+	entryOpenedByClient    = 0xfd // applies to the connections that follow; a list begins in this state
+	entryOpenedByGuest     = 0xfe
+	entryListStart         = 0xff // later entries do not close the connections of earlier lists
 
 	encodedIPv6 = 0x80
 )
@@ -111,6 +113,8 @@ const (
 const (
 	// maxListSize is the size at which a list is always compacted. The peer accepts 512 KiB.
 	maxListSize = 500 << 10
+	// maxCompactedSize leaves room for changes, unless the tracker's own tables take more.
+	maxCompactedSize = 450 << 10
 	// listSlack is how much even an empty list may grow between two compactions.
 	listSlack = 4 << 10
 )
@@ -136,6 +140,32 @@ func (l *connList) record(nic int, k connInfo, open bool) {
 	l.data, l.openedByGuest = appendEntry(l.data, byte(nic), k), k.openedByGuest
 }
 
+// recordChanges appends the difference between two states of a filter's table. It stops when the list is due for compaction.
+func (l *connList) recordChanges(kind int, from, to openers) {
+	for key, opener := range from {
+		now, exists := to[key]
+		if (!exists || now != opener) && len(l.data) < l.compactAt {
+			l.record(kind, from.info(key), false)
+		}
+	}
+	for key, opener := range to {
+		former, existed := from[key]
+		if (!existed || former != opener) && len(l.data) < l.compactAt {
+			l.record(kind, to.info(key), true)
+		}
+	}
+}
+
+// recordAll appends the connections of a filter's table that have one opener, as far as they fit.
+func (l *connList) recordAll(kind int, table openers, byGuest bool) {
+	for key := range table {
+		k := table.info(key)
+		if k.openedByGuest == byGuest && len(l.data) < maxCompactedSize {
+			l.record(kind, k, true)
+		}
+	}
+}
+
 // mark appends an entry that describes no connection.
 func (l *connList) mark(kind byte) {
 	nowhere := netip.AddrPortFrom(netip.IPv4Unspecified(), 0)
@@ -144,7 +174,7 @@ func (l *connList) mark(kind byte) {
 
 // compactIfDue starts the list again from the open connections once it has grown by half, which
 // bounds the bytes sent for each change.
-func (l *connList) compactIfDue(tables []*connTable) {
+func (l *connList) compactIfDue(tables []*connTable, filters []filterCopy) {
 	if len(l.data) < l.compactAt {
 		return
 	}
@@ -157,6 +187,13 @@ func (l *connList) compactIfDue(tables []*connTable) {
 					l.record(nic, k, true)
 				}
 			}
+		}
+	}
+
+	for _, byGuest := range []bool{true, false} { // a client's connection usually has a rule, by which a filter learns it again
+		for nic, filter := range filters {
+			l.recordAll(entryOpenInFilter+nic, filter.open, byGuest)
+			l.recordAll(entryTransientInFilter+nic, filter.transient, byGuest)
 		}
 	}
 	l.compactAt = min(len(l.data)*3/2+listSlack, maxListSize)

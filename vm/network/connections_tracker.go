@@ -60,18 +60,19 @@ type ConnTracker struct {
 	resets atomic.Int64
 	open   func(tap string, all bool) (*packetSocket, error) // openCapture; replaced in tests
 
-	mu     sync.Mutex
-	tables []*connTable // by NIC index
-	list   connList
+	mu      sync.Mutex
+	tables  []*connTable // by NIC index
+	filters []filterCopy // by NIC index
+	list    connList
 }
 
 // NewConnTracker returns a tracker that captures nothing until its Run method is called.
 func NewConnTracker(config ConnTrackerConfig) *ConnTracker {
-	w := &ConnTracker{config: config, open: openCapture}
+	w := &ConnTracker{config: config, open: openCapture, filters: make([]filterCopy, len(config.Taps))}
 	for nic := range config.Taps {
 		w.tables = append(w.tables, newConnTable(func(k connInfo, open bool) {
 			w.list.record(nic, k, open)
-			w.list.compactIfDue(w.tables)
+			w.list.compactIfDue(w.tables, w.filters)
 		}))
 	}
 	return w
@@ -86,7 +87,31 @@ func (w *ConnTracker) EncodedConnections() []byte {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.listFilters()
 	return slices.Clip(w.list.data)
+}
+
+// listFilters brings the list up to date with the taps' filters. w.mu must be held.
+func (w *ConnTracker) listFilters() {
+	for nic, tap := range w.config.Taps {
+		if tap == "" {
+			continue
+		}
+
+		former := w.filters[nic]
+		present, isNew, err := former.refreshed(tap)
+		if err != nil {
+			w.config.Log.Debug("cannot read the connections of a NIC's filter", "error", err)
+		}
+		if !isNew {
+			continue
+		}
+
+		w.filters[nic] = present
+		w.list.recordChanges(entryOpenInFilter+nic, former.open, present.open)
+		w.list.recordChanges(entryTransientInFilter+nic, former.transient, present.transient)
+		w.list.compactIfDue(w.tables, w.filters)
+	}
 }
 
 // Run tracks connections until ctx is done.

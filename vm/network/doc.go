@@ -20,7 +20,8 @@
 // networking from the host; see docs/design/networks.md. Invariants:
 //   - The programs keep working without any process.
 //   - Each frame meets either the former rules or the new ones.
-//   - No verdict on TCP depends on an earlier packet, except on the first fragment of the same one.
+//   - A packet passes a direction with rules only by a rule, or as a reply in a flow that a tap of the guest has seen.
+//   - The tables of TCP connections move with the guest: a ConnTracker lists them, and AdoptConnections installs them.
 //
 // # Diverting a guest's frames
 //

@@ -23,10 +23,10 @@ func (d direction) opposite() direction { return 1 - d }
 // filterSource is the input for the two programs that enforce a NIC's rules.
 type filterSource struct {
 	NICRules
-	mac            net.HardwareAddr
-	sources        []netip.Prefix
-	table, drops   *ebpf.Map
-	flows, openers *ebpf.Map
+	mac                 net.HardwareAddr
+	sources             []netip.Prefix
+	table, drops, flows *ebpf.Map
+	connections         *connectionTables
 }
 
 // filter builds the program for one direction. Its stages run in the order of compile.

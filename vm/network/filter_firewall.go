@@ -19,15 +19,10 @@ const (
 // lowest bit is the direction of the packet that began the flow.
 var flowsMap = &ebpf.MapSpec{Name: "vmctl_flows", Type: ebpf.LRUHash, KeySize: flowKeySize, ValueSize: 8, MaxEntries: 8192}
 
-// openersMap holds the direction of the SYN of each TCP connection that was opened through this tap. It only ever takes
-// permissions away, so a connection survives the loss of its entry.
-var openersMap = &ebpf.MapSpec{Name: "vmctl_openers", Type: ebpf.LRUHash, KeySize: flowKeySize, ValueSize: 8, MaxEntries: 8192}
-
 // Labels of the firewall.
 const (
 	allowed   = "allowed"
 	byOwnRule = "needs a rule of its direction"
-	byAnyRule = "needs a rule of either direction"
 	asRequest = "may begin a flow"
 	asReply   = "needs a flow"
 )
@@ -60,8 +55,6 @@ func (f *filter) checkFirewall() {
 	f.label(isICMP)
 	f.sortICMP()
 
-	f.label(byAnyRule)
-	f.jumpIfAllowed(f.direction.opposite(), allowed)
 	f.label(byOwnRule)
 	f.jumpIfAllowed(f.direction, allowed)
 	f.jump(f.denied())
@@ -80,48 +73,7 @@ func (f *filter) checkFirewall() {
 	}
 }
 
-// checkTCP judges a segment by the rules of the direction that opened its connection. Where that is unknown, as after a
-// migration, either direction will do. No connection opens without a SYN that a rule allows.
-func (f *filter) checkTCP() {
-	const opens, continues = "opens a connection", "continues a connection"
-	f.load(asm.R0, tcpBits)
-	f.add(asm.JSet.Imm(asm.R0, flagACK, continues), asm.JSet.Imm(asm.R0, flagSYN, "SYN"), asm.JSet.Imm(asm.R0, flagRST, continues))
-	f.jump(byOwnRule)
-
-	f.label("SYN")
-	f.jumpIfAllowed(f.direction, opens)
-	f.jump(f.denied())
-	f.label(opens)
-	f.noteOpener()
-	f.jump(allowed)
-
-	f.label(continues)
-	f.lookUp(f.openers, flowKey, byAnyRule)
-	f.add(asm.LoadMem(asm.R0, asm.R0, 0, asm.DWord), asm.JEq.Imm(asm.R0, int32(f.direction), byOwnRule))
-	f.jumpIfAllowed(f.direction.opposite(), allowed)
-	f.jump(f.denied())
-}
-
-// watchConnections notes who opens connections while the NIC has no rules, so that its first rules apply to them too.
-func (f *filter) watchConnections() {
-	const opens = "opens a connection"
-	f.jumpIf(fragment, accept, laterFragment)
-	f.jumpUnless(flowProtocol, accept, unix.IPPROTO_TCP)
-	f.load(asm.R0, tcpBits)
-	f.add(asm.And.Imm(asm.R0, flagSYN|flagACK), asm.JEq.Imm(asm.R0, flagSYN, opens))
-	f.lookUp(f.openers, flowKey, accept) // the table evicts what is not looked up
-	f.jump(accept)
-
-	f.label(opens)
-	f.noteOpener()
-}
-
-func (f *filter) noteOpener() {
-	f.storeConstant(flowValue, int32(f.direction))
-	f.update(f.openers, flowKey, flowValue.at)
-}
-
-// sortICMP continues at byAnyRule with the flow that an error quotes, and jumps for every other message.
+// sortICMP jumps to the label for an ICMP message, or judges an error.
 func (f *filter) sortICMP() {
 	const isRequest, isReply, isError = "echo request", "echo reply", "ICMP error"
 	f.forEachFamily(func(family ipVersion) {
@@ -154,6 +106,33 @@ func (f *filter) sortICMP() {
 		f.load(asm.R1, field{recipient - flowKey + fragmentKey + i, asm.DWord})
 		f.add(asm.JNE.Reg(asm.R0, asm.R1, f.denied()))
 	}
+	f.checkQuotedFlow()
+}
+
+// checkQuotedFlow allows an ICMP error if the tap has seen the flow that it quotes, and the rules still allow that.
+func (f *filter) checkQuotedFlow() {
+	const isTCP, isNotOpen, hasKey, isKnown = "quotes TCP", "quotes no open connection", "quoted flow has its key", "quoted flow is known"
+	f.jumpIf(flowProtocol, isTCP, unix.IPPROTO_TCP)
+	f.jumpIf(flowProtocol, hasKey, unix.IPPROTO_UDP)
+	f.storeConstant(guestPort, 0)
+	f.storeConstant(peerPort, 0)
+	f.jumpUnless(flowProtocol, hasKey, unix.IPPROTO_ICMP)
+	f.identifyEcho(f.direction.opposite())
+
+	f.label(hasKey)
+	f.lookUpLive(flowKey, f.denied())
+	f.store(flowValue, asm.R1)
+	f.jump(isKnown)
+
+	f.label(isTCP)
+	f.loadConnection(f.connections.open, isNotOpen)
+	f.jump(isKnown)
+	f.label(isNotOpen)
+	f.loadConnection(f.connections.transient, f.denied())
+
+	f.label(isKnown)
+	f.wantOpenerAllowed()
+	f.jump(allowed)
 }
 
 // identifyEcho completes the flowKey of a ping whose requests travel in the given direction.

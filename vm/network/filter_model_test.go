@@ -179,6 +179,7 @@ type filterModel struct {
 	flows        map[modelFlow]direction
 	fragments    map[modelFragment]bool
 	openers      map[modelFlow]direction
+	strays       map[modelFlow]direction // of connections without an opener
 	transactions map[modelTransaction]bool
 	neighbours   map[netip.Addr]bool
 	broadcasts   bool // the last packet was readdressed to the whole link
@@ -234,6 +235,7 @@ func (m *filterModel) judge(p testPacket) (DropCause, []testTag) {
 	isSegment := len(p.tags) <= 2 && p.other == 0 && p.protocol == specs.TCP && !p.isLater() && !p.isMalformed()
 	if verdict == passes && isSegment && p.flags&(flagSYN|flagACK) == flagSYN {
 		m.openers[p.connection()] = p.direction
+		delete(m.strays, p.connection())
 	}
 	return verdict, tags
 }
@@ -358,6 +360,46 @@ func (m *filterModel) isForLink(p testPacket) bool {
 	return m.broadcasts
 }
 
+func (m *filterModel) permitsSegment(p testPacket) bool {
+	own, connection := m.hasRule(p, p.direction), p.connection()
+	continues := p.flags&flagACK != 0 || p.flags&(flagRST|flagSYN) == flagRST
+	opener, isKnown := m.openers[connection]
+	sender, isStray := m.strays[connection]
+	switch {
+	case !continues:
+		return own
+	case isKnown:
+		return m.hasRule(p, opener)
+	case isStray && p.flags&flagRST != 0:
+		return m.hasRule(p, sender)
+	case !m.policy(p.direction).IsFiltered:
+		m.strays[connection] = p.direction
+	case own:
+		m.openers[connection] = p.direction
+		delete(m.strays, connection)
+	}
+	return own
+}
+
+// knows reports whether a quoted packet belongs to a flow that has been seen, and is still allowed.
+func (m *filterModel) knows(p testPacket) bool {
+	flow := modelFlow{guest: p.guest, peer: p.peer, protocol: p.protocol}
+	tables := []map[modelFlow]direction{m.flows}
+	switch p.protocol {
+	case specs.TCP:
+		flow, tables = p.connection(), []map[modelFlow]direction{m.openers, m.strays}
+	case specs.UDP:
+		flow.guestPort, flow.peerPort = p.guestPort, p.peerPort
+	case specs.ICMP:
+		flow.guestPort, flow.requests = p.guestPort, p.direction
+	}
+
+	return slices.ContainsFunc(tables, func(table map[modelFlow]direction) bool {
+		begun, isKnown := table[flow]
+		return isKnown && m.hasRule(p, begun)
+	})
+}
+
 func (m *filterModel) permits(p testPacket) bool {
 	own, back := m.hasRule(p, p.direction), m.hasRule(p, p.direction.opposite())
 	flow := modelFlow{guest: p.guest, peer: p.peer, protocol: p.protocol}
@@ -365,15 +407,11 @@ func (m *filterModel) permits(p testPacket) bool {
 	case !p.isFragment && m.isForLink(p):
 		return true
 	case p.protocol == specs.TCP:
-		continues := p.flags&flagACK != 0 || p.flags&(flagRST|flagSYN) == flagRST
-		if opener, isKnown := m.openers[p.connection()]; isKnown && continues {
-			return m.hasRule(p, opener)
-		}
-		return own || (continues && back)
+		return m.permitsSegment(p)
 	case p.isError():
 		_, recipient, _, _ := p.ends()
 		sender, _, _, _ := p.quoted.ends()
-		return own || (recipient == sender && (m.hasRule(*p.quoted, inbound) || m.hasRule(*p.quoted, outbound)))
+		return own || (recipient == sender && m.knows(*p.quoted))
 	case p.isICMP([]uint8{0}, []uint8{129}):
 		flow.guestPort, flow.requests = p.guestPort, p.direction.opposite()
 		_, wasRequested := m.flows[flow]

@@ -172,7 +172,9 @@ func (g *generator) packet(vlan int) testPacket {
 
 	switch {
 	case !isNew && p.protocol == specs.TCP && g.oneIn(3):
-		p.flags = flagACK
+		p.flags = pick[uint8](g, flagACK, flagACK, flagFIN|flagACK, flagRST)
+	case !isNew && p.other == 0 && p.quoted == nil && !p.isFragment && !p.isCut && len(p.extensions) < 5 && g.oneIn(4):
+		p = testPacket{direction: p.direction.opposite(), guest: p.guest, peer: p.peer, protocol: specs.ICMP, icmpType: 3, quoted: new(p)}
 	case !isNew && p.isFragment && g.oneIn(2):
 		p.offset = pick[uint16](g, 1, 2, 185)
 	case !isNew:
@@ -210,7 +212,7 @@ func TestFilterAgreesWithItsModel(t *testing.T) {
 	for seed := range *filterSeeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			b, g := newFilterBench(t), &generator{Rand: rand.New(rand.NewPCG(seed, 0))}
-			model, drops := &filterModel{openers: map[modelFlow]direction{}}, Drops{}
+			model, drops := &filterModel{openers: map[modelFlow]direction{}, strays: map[modelFlow]direction{}}, Drops{}
 			for range 3 {
 				hadFirewall := model.hasFirewall()
 				model.NICRules = g.rules()
@@ -243,6 +245,7 @@ func TestFilterAgreesWithItsModel(t *testing.T) {
 				}
 				if !model.needsFilter() {
 					clear(model.openers)
+					clear(model.strays)
 				}
 				if got := TapDrops(b.tap); !maps.Equal(got, drops) {
 					t.Fatalf("the kernel has counted %v, and the model %v", got, drops)
@@ -315,8 +318,7 @@ func TestPaddingCannotPoseAsAnExtensionHeader(t *testing.T) {
 	}
 }
 
-// The tap is new, as after a migration.
-func TestOpenConnectionNeedsNoState(t *testing.T) {
+func TestConnectionWithARuleIsLearnedAgain(t *testing.T) {
 	b := newFilterBench(t)
 	b.apply(NICRules{In: policyOf("tcp:5432@10.0.20.0/24"), Out: policyOf("none")})
 
@@ -331,6 +333,78 @@ func TestOpenConnectionNeedsNoState(t *testing.T) {
 	b.expect("a connection from the database", p, false)
 	p.direction, p.peer = inbound, camera
 	b.expect("a connection from the camera", p, false)
+}
+
+// replaceFilter gives the tap an empty filter, like that of another host.
+func (b *filterBench) replaceFilter(rules NICRules) {
+	b.apply(Unfiltered)
+	b.apply(rules)
+}
+
+func TestConnectionsMoveWithTheGuest(t *testing.T) {
+	b := newFilterBench(t)
+	segment := func(d direction, port int, flags uint8) testPacket {
+		p := testPacket{direction: d, guest: database, peer: camera, protocol: specs.TCP, guestPort: uint16(port), peerPort: 80, flags: flags}
+		if port%2 == 0 {
+			p.guest, p.peer = netip.MustParseAddr("fd00::1"), netip.MustParseAddr("fd00::2")
+		}
+		return p
+	}
+	open := func(d direction, port int) {
+		b.expect("a SYN", segment(d, port, flagSYN), true)
+		b.expect("its answer", segment(d.opposite(), port, flagSYN|flagACK), true)
+		b.expect("the end of the handshake", segment(d, port, flagACK), true)
+	}
+	const session, opening, first, count = 22, 23, 1000, 3000
+
+	b.apply(NICRules{})
+	tracker := NewConnTracker(ConnTrackerConfig{Taps: []string{"", b.tap}})
+	open(inbound, session)
+	for port := first; port < first+count; port++ {
+		open(outbound, port)
+		if port%1000 == 0 {
+			tracker.EncodedConnections()
+		}
+	}
+	for port := first + count; port < 30000; port++ { // these come and go
+		open(outbound, port)
+		b.carry(outbound, segment(outbound, port, flagFIN|flagACK).frame())
+		b.carry(inbound, segment(inbound, port, flagFIN|flagACK).frame())
+		b.expect("the last ACK", segment(outbound, port, flagACK), true)
+	}
+	b.expect("a last SYN", segment(outbound, opening, flagSYN), true)
+	list := tracker.EncodedConnections()
+	if len(list) > maxListSize || len(tracker.EncodedConnections()) != len(list) {
+		t.Errorf("the list has %d bytes, and then %d", len(list), len(tracker.EncodedConnections()))
+	}
+
+	b.replaceFilter(NICRules{In: policyOf("none")})
+	b.expect("a reply before the list has arrived", segment(inbound, first, flagACK), false)
+	b.must(AdoptConnections([]string{"", b.tap}, list))
+	for port := first; port < first+count && !t.Failed(); port++ {
+		b.expect("data for an idle connection of the guest", segment(inbound, port, flagACK), true)
+	}
+	b.expect("the answer to the last SYN", segment(inbound, opening, flagSYN|flagACK), true)
+	b.expect("the guest's data in a forbidden session", segment(outbound, session, flagACK), true)
+	b.expect("the peer's data in that session", segment(inbound, session, flagACK), false)
+}
+
+func TestConnectionsOutlastTheRemovalOfTheFilter(t *testing.T) {
+	b := newFilterBench(t)
+	rules := NICRules{In: policyOf("none")}
+	b.apply(rules)
+	p := testPacket{direction: outbound, guest: database, peer: desk, protocol: specs.TCP, guestPort: 40000, peerPort: 80, flags: flagSYN}
+	b.expect("a SYN", p, true)
+
+	ingress, egress, err := listFilters(mustLink(t, b.tap))
+	b.must(errors.Join(err, netlink.FilterDel(ingress[rulesHandle]), netlink.FilterDel(egress[rulesHandle])))
+	_, err = rules.Repair(b.tap)
+	b.must(err)
+
+	p.direction, p.flags = inbound, flagSYN|flagACK
+	b.expect("its answer", p, true)
+	p.peerPort++
+	b.expect("another segment", p, false)
 }
 
 func TestTightenedRulesBlockOpenConnections(t *testing.T) {
@@ -356,9 +430,38 @@ func TestTightenedRulesBlockOpenConnections(t *testing.T) {
 				b.expect("data of the forbidden connection", segment(d, 22, flagACK), false)
 				b.expect("data of the allowed one", segment(d, 80, flagACK), true)
 				b.expect("a reply", segment(d, 443, flagACK), true)
-				b.expect("a reply on a connection from before a migration", segment(d, 444, flagACK), true)
 			})
 		}
+	}
+}
+
+func TestOnlyRepliesPassAClosedDirection(t *testing.T) {
+	for _, closed := range []direction{inbound, outbound} {
+		t.Run(fmt.Sprint(closed), func(t *testing.T) {
+			b := newFilterBench(t)
+			var policies [2]specs.Policy
+			policies[closed] = policyOf("none")
+			b.apply(NICRules{In: policies[inbound], Out: policies[outbound]})
+			packet := func(d direction, protocol specs.Protocol, flags uint8) testPacket {
+				return testPacket{direction: d, guest: database, peer: camera, protocol: protocol, guestPort: 5432, peerPort: 80, flags: flags}
+			}
+			errorAbout := func(p testPacket) testPacket {
+				return testPacket{direction: closed, guest: database, peer: camera, protocol: specs.ICMP, icmpType: 3, quoted: &p}
+			}
+			free := closed.opposite()
+
+			for _, flags := range []uint8{flagACK, flagSYN | flagACK, flagFIN | flagACK, flagRST} {
+				b.expect(fmt.Sprint("a forged segment with the flags ", flags), packet(closed, specs.TCP, flags), false)
+			}
+			for _, protocol := range []specs.Protocol{specs.TCP, specs.UDP, unix.IPPROTO_GRE} {
+				b.expect("an error about a packet that was never sent", errorAbout(packet(free, protocol, flagACK)), false)
+				b.expect("that packet", packet(free, protocol, flagACK), true)
+				b.expect("an error about it", errorAbout(packet(free, protocol, flagACK)), true)
+			}
+
+			b.expect("data for a connection that nobody has seen open", packet(closed, specs.TCP, flagACK), false)
+			b.expect("its reset", packet(closed, specs.TCP, flagRST), true)
+		})
 	}
 }
 

@@ -101,6 +101,12 @@ func (p *program) jumpUnless(f field, to string, value int32) {
 	p.add(asm.JNE.Imm(asm.R0, value, to))
 }
 
+// jumpIfAny jumps if a field has one of the bits.
+func (p *program) jumpIfAny(f field, to string, bits int32) {
+	p.load(asm.R0, f)
+	p.add(asm.JSet.Imm(asm.R0, bits, to))
+}
+
 // copyWords copies a multiple of four bytes on the stack.
 func (p *program) copyWords(to, from, size int16) {
 	for i := int16(0); i < size; i += 4 {
@@ -176,6 +182,12 @@ func (p *program) update(table *ebpf.Map, key, value int16) {
 	p.pointAt(asm.R2, key)
 	p.pointAt(asm.R3, value)
 	p.add(asm.Mov.Imm(asm.R4, 0), asm.FnMapUpdateElem.Call())
+}
+
+func (p *program) remove(table *ebpf.Map, key int16) {
+	p.add(asm.LoadMapPtr(asm.R1, table.FD()))
+	p.pointAt(asm.R2, key)
+	p.add(asm.FnMapDeleteElem.Call())
 }
 
 // inheritMap opens the map of that description which one of the programs uses, or else creates one.

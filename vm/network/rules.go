@@ -107,6 +107,7 @@ func (r NICRules) Apply(tap string) error {
 
 	link, err := netlink.LinkByName(tap)
 	if err == nil {
+		heldTables.Delete(tap) // they may be those of an earlier tap
 		err = r.applyTo(link)
 	}
 	if err != nil {
@@ -173,11 +174,10 @@ func (r NICRules) install(link netlink.Link, name string, predecessors []ebpf.Pr
 		return err
 	}
 	defer source.table.Close()
-	source.openers, err = inheritMap(openersMap, predecessors)
+	source.connections, err = inheritConnectionTables(link.Attrs().Name, predecessors)
 	if err != nil {
 		return err
 	}
-	defer source.openers.Close()
 	if r.hasFirewall() {
 		source.flows, err = inheritMap(flowsMap, predecessors)
 		if err != nil {

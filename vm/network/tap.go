@@ -146,6 +146,7 @@ func RemoveTap(tap string) error {
 	state := lockTap(tap)
 	defer state.Unlock()
 	state.isDiverted = false
+	heldTables.Delete(tap)
 
 	// Remove the side tap last, because its reader answers with a new Divert while the tap exists.
 	if err := errors.Join(removeLink(ifbName(tap)), removeLink(tap), removeLink(sideTapName(tap))); err != nil {

@@ -21,6 +21,7 @@ type clinic struct {
 	*cluster
 	database, camera *lab.SerialShellGuest
 	client           net.Conn
+	callback         net.Conn // which the database has opened, so that no rule allows what it receives
 }
 
 func TestCameraNeverReachesTheDatabase(t *testing.T) {
@@ -47,7 +48,7 @@ func TestCameraNeverReachesTheDatabase(t *testing.T) {
 	c.expectWall()
 
 	c.powerOn(c.B)
-	c.client = nil
+	c.client, c.callback = nil, nil
 	c.runSoon(c.A, "snapshot restore "+lab.GuestName+" before")
 	c.expectWall()
 
@@ -57,7 +58,7 @@ func TestCameraNeverReachesTheDatabase(t *testing.T) {
 	}))
 	c.expectOutput(c.A, "events", "filter-restored")
 	c.connect()
-	c.query()
+	c.query(c.client)
 
 	c.runSoon(c.A, "vm set "+lab.GuestName+" --allow-in icmp")
 	c.must(c.database.WaitForOutput(t.Context(), `awk '$1 == "Icmp:" && $2 ~ /^[0-9]/ {print ($2 > 100)}' /proc/net/snmp`, "1"))
@@ -79,7 +80,24 @@ func newClinic(t *testing.T) *clinic {
 	c.shell(c.camera, "(ping -q -i 0.01 "+lab.GuestAddr+" >/dev/null &); (while :; do nc -w 1 "+lab.GuestAddr+" 5432; done >/dev/null 2>&1 </dev/null &)")
 	c.waitProtected()
 	c.connect()
+	c.awaitCallback()
 	return c
+}
+
+func (c *clinic) awaitCallback() {
+	var listener *net.TCPListener
+	c.must(lab.RunInNetNamespace(c.SwitchNetNamespace(), func() (err error) {
+		listener, err = net.ListenTCP("tcp4", &net.TCPAddr{IP: net.ParseIP(lab.SwitchAddr), Port: 5433})
+		return err
+	}))
+	defer listener.Close()
+	c.must(listener.SetDeadline(time.Now().Add(patience)))
+
+	c.shell(c.database, "(nc "+lab.SwitchAddr+" 5433 -e cat &)")
+	callback, err := listener.Accept()
+	c.must(err)
+	c.callback = callback
+	c.t.Cleanup(func() { _ = callback.Close() })
 }
 
 func (c *clinic) shell(guest *lab.SerialShellGuest, command string) string {
@@ -97,11 +115,11 @@ func (c *clinic) connect() {
 	c.t.Cleanup(func() { _ = client.Close() })
 }
 
-func (c *clinic) query() {
-	c.must(c.client.SetDeadline(time.Now().Add(patience)))
-	_, err := fmt.Fprintln(c.client, "select")
+func (c *clinic) query(conn net.Conn) {
+	c.must(conn.SetDeadline(time.Now().Add(patience)))
+	_, err := fmt.Fprintln(conn, "select")
 	c.must(err)
-	_, err = bufio.NewReader(c.client).ReadString('\n')
+	_, err = bufio.NewReader(conn).ReadString('\n')
 	c.must(err)
 }
 
@@ -109,7 +127,8 @@ func (c *clinic) query() {
 func (c *clinic) expectWall() {
 	c.t.Helper()
 	if c.client != nil {
-		c.query()
+		c.query(c.client)
+		c.query(c.callback)
 	}
 
 	sent := func() int {
