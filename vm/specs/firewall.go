@@ -237,20 +237,43 @@ func RulesForNICs(rules []string, predecessors []int) (edited []string) {
 	return edited
 }
 
-// WithFirewallOf gives an earlier spec of a guest the rules of a later one. A NIC is recognized by its MAC address, or else by its slot.
-func (s Spec) WithFirewallOf(later Spec) Spec {
-	successors := make([]int, len(s.NICs))
-	for i, n := range s.NICs {
-		successors[i] = later.FindNIC(n.MAC)
-		for j, other := range later.NICs {
-			if successors[i] < 0 && later.NICSlotNumber(j) == s.NICSlotNumber(i) && s.FindNIC(other.MAC) < 0 {
-				successors[i] = j
+// NICSuccessors returns the index in a later spec of the guest for each NIC, or -1 if it was removed. A NIC is recognized by its
+// MAC address, or else by its slot. The remaining ones have replaced each other.
+func (s Spec) NICSuccessors(later Spec) []int {
+	successors := slices.Repeat([]int{-1}, len(s.NICs))
+	pair := func(isSame func(i, j int) bool) {
+		for i := range s.NICs {
+			for j := range later.NICs {
+				if successors[i] < 0 && !slices.Contains(successors, j) && isSame(i, j) {
+					successors[i] = j
+				}
 			}
 		}
 	}
 
-	s.AllowIn, s.AllowOut = RulesForNICs(later.AllowIn, successors), RulesForNICs(later.AllowOut, successors)
+	pair(func(i, j int) bool { return strings.EqualFold(s.NICs[i].MAC, later.NICs[j].MAC) })
+	pair(func(i, j int) bool { return s.NICSlotNumber(i) == later.NICSlotNumber(j) })
+	pair(func(int, int) bool { return true })
+	return successors
+}
+
+// WithFirewallOf gives an earlier spec of a guest the rules of a later one. A NIC that cannot have rules is exempt.
+func (s Spec) WithFirewallOf(later Spec) Spec {
+	successors := s.NICSuccessors(later)
+	s.AllowIn = s.withExemptions(RulesForNICs(later.AllowIn, successors))
+	s.AllowOut = s.withExemptions(RulesForNICs(later.AllowOut, successors))
 	return s
+}
+
+// withExemptions returns the rules of a direction, and one that allows everything for each NIC that cannot enforce them.
+func (s Spec) withExemptions(rules []string) []string {
+	for i, n := range s.NICs {
+		if (n.Type == NICUser || n.Type == NICTap) && policyOf(rules, i).IsFiltered {
+			rules = slices.DeleteFunc(slices.Clone(rules), func(text string) bool { return text == RuleNone })
+			rules = append(rules, Rule{Protocol: AnyProtocol, NIC: i}.String())
+		}
+	}
+	return rules
 }
 
 // rulesOfSingleNICs returns the rules that name a NIC.
@@ -282,8 +305,8 @@ func (s Spec) checkRules(f *Problems, flag string, rules []string) {
 
 	for i, n := range s.NICs {
 		if n.Type != NICBridge && policyOf(rules, i).IsFiltered {
-			f.Add("%s: nic %d has type %s, but rules work only on a bridge or a network; move it there, or exempt it with --%[1]s any,nic=%[2]d",
-				flag, i, n.Type)
+			f.Add("%s: nic %d has type %s, but rules work only on a bridge or a network; move it there, or exempt it: give all NICs together with --%[1]s %[4]s",
+				flag, i, n.Type, strings.Join(s.withExemptions(rules), " --"+flag+" "))
 		}
 	}
 }

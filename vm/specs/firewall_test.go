@@ -47,8 +47,8 @@ func TestRuleClosesItsDirectionOnAllNICs(t *testing.T) {
 
 func TestRulesAreEnforcedOrRefused(t *testing.T) {
 	for rules, want := range map[string]string{
-		"tcp:22":           "exempt it with --allow-out any,nic=1",
-		"none":             "nic 1 has type user",
+		"tcp:22":           "with --allow-out tcp:22 --allow-out any,nic=1",
+		"none":             "with --allow-out any,nic=1]",
 		"none any":         "stands alone",
 		"any tcp,nic=2":    "no such NIC",
 		"tcp:22 any,nic=1": "[]",

@@ -105,6 +105,14 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	if options.Memory && !snap.Memory {
 		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, snapshotName).WithHint("Omit --memory to boot the new guest instead.")
 	}
+
+	var stuck []int
+	snap.Spec, stuck = c.withPresentWalls(snap.Snapshot, options.Memory)
+	if len(stuck) > 0 && !options.Force {
+		return work, stuckNICError("clone "+vmName, snap.Name, snap.Spec, stuck[0]).
+			WithHint("Omit --memory, which boots the clone on the original's present network, or accept the former NIC with --force.")
+	}
+
 	work = api.SnapshotProgress{VM: options.Name, Snapshot: snap.Name, Phase: api.SnapshotRestoring}
 	dir, err := os.MkdirTemp(c.StateDir, clonePrefix) // if the agent is killed, its next start removes this directory
 	if err != nil {

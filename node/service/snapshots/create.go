@@ -292,6 +292,9 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, op *guest.Creation
 		return v, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	if !sameIdentity {
+		snap.Spec, _ = c.withPresentWalls(snap, false)
+	}
 	spec, err := cloneSpec(ctx, storedSnapshot{Snapshot: snap, store: store}, op.Params.Name, dir)
 	if err != nil {
 		return v, err

@@ -46,8 +46,7 @@ func (r *Restorer) planReversion(g *guest.Guest, snap snapshot.Snapshot, options
 
 	spec, stuck := withPresentNetwork(restoredSpec(now, snap.Spec), now, resumes)
 	if len(stuck) > 0 && !options.Force {
-		return to, api.Errorf(api.Unsafe, "restore %s: the memory of snapshot %s needs nic %d to be of type %s again, without its present settings",
-			now.Name, snap.Name, stuck[0], spec.NICs[stuck[0]].Type).
+		return to, stuckNICError("restore "+now.Name, snap.Name, spec, stuck[0]).
 			WithHint("Restore with --no-memory, which boots the guest on its present network, or accept the former NIC with --force.")
 	}
 	spec = withPresentSettings(spec, now)

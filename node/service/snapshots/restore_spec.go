@@ -6,17 +6,22 @@ import (
 	"slices"
 	"strings"
 
+	"vmctl/node/api"
 	"vmctl/node/records"
+	"vmctl/snapshot"
 	"vmctl/vm/cloudinit"
 	"vmctl/vm/specs"
 )
 
-// withPresentNetwork returns a snapshot's spec in which each NIC that the guest still has is connected and restricted as it is
-// now. Saved memory fits only the type of NIC that it was taken with; stuck lists the NICs that stay as they were for that reason.
+// withPresentNetwork returns a snapshot's spec in which each NIC is connected and restricted as it is now, or removed if the
+// guest has lost it. Saved memory fits only the NICs that it was taken with; stuck lists those that stay as they were for that reason.
 func withPresentNetwork(then, now specs.Spec, resumes bool) (_ specs.Spec, stuck []int) {
-	nics := slices.Clone(then.NICs)
+	nics, successors := slices.Clone(then.NICs), then.NICSuccessors(now)
 	for i, device := range then.NICs {
-		at := successorOfNIC(then, i, now)
+		at := successors[i]
+		if at < 0 && resumes {
+			stuck = append(stuck, i)
+		}
 		if at < 0 {
 			continue
 		}
@@ -37,26 +42,31 @@ func withPresentNetwork(then, now specs.Spec, resumes bool) (_ specs.Spec, stuck
 	}
 
 	then.NICs = nics
+	for i, at := range slices.Backward(successors) {
+		if at < 0 && !resumes {
+			then = specs.EditNICs(then, i)
+		}
+	}
 	return then, stuck
 }
 
-// successorOfNIC returns the index in now of a snapshot's NIC, or -1. A NIC whose MAC address has changed still has its slot.
-func successorOfNIC(then specs.Spec, i int, now specs.Spec) int {
-	at := indexOfMAC(now, then.NICs[i].MAC)
-	if at >= 0 {
-		return at
-	}
-
-	for j, nic := range now.NICs {
-		if now.NICSlotNumber(j) == then.NICSlotNumber(i) && indexOfMAC(then, nic.MAC) < 0 {
-			return j
-		}
-	}
-	return -1
+// stuckNICError refuses to resume memory that needs a NIC which is walled in or removed by now.
+func stuckNICError(attempt, snapshotName string, then specs.Spec, nic int) *api.Error {
+	n := then.NICs[nic]
+	return api.Errorf(api.Unsafe, "%s: the memory of snapshot %s needs nic %d to be on %s again, without the present settings",
+		attempt, snapshotName, nic, cmp.Or(n.Network, n.Bridge, n.Tap, "user networking"))
 }
 
-func indexOfMAC(spec specs.Spec, mac string) int {
-	return slices.IndexFunc(spec.NICs, func(nic specs.NIC) bool { return strings.EqualFold(nic.MAC, mac) })
+// withPresentWalls gives a snapshot from which a guest is cloned the networks and rules that its original has now, if that exists.
+func (c *Cloner) withPresentWalls(snap snapshot.Snapshot, resumes bool) (_ specs.Spec, stuck []int) {
+	original := c.Guests.Get(snap.VM)
+	if original == nil || original.IsRemoved() {
+		return snap.Spec, nil
+	}
+
+	now := original.Spec()
+	spec, stuck := withPresentNetwork(snap.Spec, now, resumes)
+	return spec.WithFirewallOf(now), stuck
 }
 
 // withPresentSettings keeps every setting that is no part of the hardware, including any future one.
@@ -110,14 +120,13 @@ func describeChanges(now, restored specs.Spec) (changes []string) {
 		}
 	}
 
-	var staying []int
+	staying := restored.NICSuccessors(now)
 	for i, nic := range restored.NICs {
-		at := successorOfNIC(restored, i, now)
+		at := staying[i]
 		if at < 0 {
 			changes = append(changes, fmt.Sprintf("NIC %s is added on %s", nic.MAC, cmp.Or(nic.Network, nic.Bridge, nic.Tap, "user networking")))
 		} else {
 			describe(fmt.Sprintf("nic %d: ", at), now.NICs[at], nic)
-			staying = append(staying, at)
 		}
 	}
 	for i, nic := range now.NICs {

@@ -38,16 +38,16 @@ func TestRestoreKeepsEveryNICSetting(t *testing.T) {
 
 func TestRestoredNICFindsItsSuccessor(t *testing.T) {
 	then := specs.Spec{NICs: []specs.NIC{{MAC: "a", VLAN: 1}, {MAC: "b", VLAN: 2}, {MAC: "c", VLAN: 3}}}
-	now := specs.Spec{NICs: []specs.NIC{{MAC: "B", VLAN: 20}, {MAC: "x", VLAN: 30, Slot: 3}, {MAC: "y", VLAN: 40, Slot: 4}}}
+	now := specs.Spec{NICs: []specs.NIC{{MAC: "B", VLAN: 20}, {MAC: "x", VLAN: 30, Slot: 3}, {MAC: "y", VLAN: 40, Slot: 4}, {MAC: "z", Slot: 5}}}
 
 	got, _ := withPresentNetwork(then, now, true)
-	want := []specs.NIC{{MAC: "a", VLAN: 1}, {MAC: "b", VLAN: 20}, {MAC: "c", VLAN: 30}}
+	want := []specs.NIC{{MAC: "a", VLAN: 40}, {MAC: "b", VLAN: 20}, {MAC: "c", VLAN: 30}}
 	if !reflect.DeepEqual(got.NICs, want) {
 		t.Errorf("got %+v", got.NICs)
 	}
 
-	changes := describeChanges(now, got)
-	for _, change := range []string{"NIC a is added on user networking", "nic 1: mac becomes c (now x)", "NIC y is removed"} {
+	changes := slices.Concat(describeChanges(now, got), describeChanges(specs.Spec{}, got))
+	for _, change := range []string{"NIC a is added on user networking", "nic 1: mac becomes c (now x)", "NIC z is removed"} {
 		if !slices.Contains(changes, change) {
 			t.Errorf("%q is not among %q", change, changes)
 		}

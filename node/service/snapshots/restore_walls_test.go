@@ -1,0 +1,81 @@
+package snapshots_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"vmctl/node/api"
+	"vmctl/node/cli/clitest"
+	"vmctl/node/records"
+	"vmctl/node/service/agenttest"
+)
+
+// wantWalls checks the networks and the inbound rules of a guest.
+func wantWalls(n *agenttest.Agent, name, want string) {
+	n.T.Helper()
+	spec := n.Guests.Get(n.Show(name).UUID).Spec()
+	var networks []string
+	for _, nic := range spec.NICs {
+		networks = append(networks, nic.Type+":"+nic.Bridge)
+	}
+	if got := fmt.Sprint(networks, spec.AllowIn); got != want {
+		n.T.Errorf("%s has %s, want %s", name, got, want)
+	}
+}
+
+// withWalledGuest runs test with the guest db, which has lost its NAT and got rules since its snapshot first.
+func withWalledGuest(t *testing.T, test func(*testing.T, *agenttest.Site)) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		clitest.MustRun(s.A, "vmctl vm create db --memory 64M --protection none --nic user --nic bridge=a --nic bridge=b --start")
+		clitest.MustRun(s.A, "vmctl snapshot create db first")
+		s.Must(s.A.Do("db", api.Kill))
+		clitest.MustRun(s.A, "vmctl vm nic rm db 0")
+		clitest.MustRun(s.A, "vmctl vm nic set db 0 bridge=ward")
+		clitest.MustRun(s.A, "vmctl vm set db --allow-in tcp:22,nic=1")
+		test(t, s)
+	})
+}
+
+func TestRestoreLeavesARemovedNICOut(t *testing.T) {
+	withWalledGuest(t, func(t *testing.T, s *agenttest.Site) {
+		_, err := s.A.Client.RestoreSnapshot(t.Context(), "db", "first", api.RestoreOptions{}, agenttest.IgnoreProgress)
+		s.A.WantRefusal(err, api.Unsafe, "--no-memory")
+
+		clitest.MustRun(s.A, "vmctl snapshot restore db first --no-memory")
+		wantWalls(s.A, "db", "[bridge:ward bridge:b] [tcp:22,nic=1]")
+	})
+}
+
+func TestForcedRestoreOfNATKeepsTheOtherRules(t *testing.T) {
+	withWalledGuest(t, func(t *testing.T, s *agenttest.Site) {
+		clitest.MustRun(s.A, "vmctl snapshot restore db first --force")
+		wantWalls(s.A, "db", "[user: bridge:ward bridge:b] [tcp:22,nic=2 any,nic=0]")
+	})
+}
+
+func TestCloneOfASnapshotHasThePresentWalls(t *testing.T) {
+	withWalledGuest(t, func(t *testing.T, s *agenttest.Site) {
+		clitest.MustRun(s.A, "vmctl snapshot clone db first copy")
+		wantWalls(s.A, "copy", "[bridge:ward bridge:b] [tcp:22,nic=1]")
+
+		_, err := s.A.Client.CloneSnapshot(t.Context(), "db", "first", api.CloneOptions{Name: "twin", Memory: true}, agenttest.IgnoreProgress)
+		s.A.WantRefusal(err, api.Unsafe, "--memory")
+	})
+}
+
+func TestNewGuestCannotTakeAVirtualIP(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		clitest.MustRun(s.A, "vmctl vm create web --memory 64M --protection none --nic bridge=br0 --ip 10.0.0.5/24")
+		shop := api.LoadBalancedService{Name: "shop", Address: "10.0.0.80/24", Bridge: "br0"}
+		s.Must(records.NewSharedSettings[api.LoadBalancedService](s.A.DB, records.KindService, func() {}).Set(shop.Name, &shop))
+
+		for _, command := range []string{"vm create db --memory 64M --protection none --nic bridge=br0", "vm clone web copy"} {
+			err := clitest.Run(s.A, "vmctl "+command+" --ip 10.0.0.80/24").Err()
+			if !strings.Contains(fmt.Sprint(err), "would block it") {
+				t.Errorf("%s: %v", command, err)
+			}
+		}
+		clitest.MustRun(s.A, "vmctl vm create db --memory 64M --protection none --nic bridge=br0,vlan=20 --ip 10.0.0.80/24")
+	})
+}
