@@ -17,10 +17,12 @@ import (
 // FilterManager keeps the filters of guests whose QEMU has started. The functions of package network document the methods.
 type FilterManager interface {
 	CheckFilterSupport() error
+	CheckNATFilterSupport() error
 	RepairTap(tap string, rules network.NICRules) (network.TapRepair, error)
 	TapDrops(tap string) network.Drops
-	// SetHostAccess says whether a QEMU's user networking may reach this host's services.
-	SetHostAccess(g Guard, isAllowed bool) error
+	// SetHostAccess says whether a QEMU's user networking may reach this host's services. It reports whether the sockets
+	// that QEMU has opened so far escape a new filter.
+	SetHostAccess(g Guard, isAllowed bool) (hasOlderSockets bool, _ error)
 	NATDrops(g Guard) network.Drops
 	RepairBridges() error
 	WatchChanges(ctx context.Context) (<-chan struct{}, error)
@@ -46,6 +48,9 @@ func (p Platform) checkCanFilter(s specs.Spec, i int) error {
 		return nil
 	}
 	err := p.Network.CheckFilterSupport()
+	if err == nil && isNAT(s.NICs[i]) {
+		err = p.Network.CheckNATFilterSupport()
+	}
 	if err == nil {
 		return nil
 	}
@@ -59,8 +64,8 @@ func (p Platform) checkCanFilter(s specs.Spec, i int) error {
 
 // Reservations are the addresses that a guest may claim only with any-address=on.
 type Reservations struct {
-	Cluster  []netip.Addr            // of the hosts and the witness
-	OnBridge map[string][]netip.Addr // of the hosts, by bridge
+	Cluster  []netip.Addr                   // at which the hosts and the witness are reached
+	OnBridge map[string][]specs.LinkAddress // of the hosts and the services, by bridge
 	guests   []guestAddress
 }
 
@@ -99,20 +104,63 @@ func addressesOf(s specs.Spec) (list []guestAddress) {
 // deniedTo returns the addresses that a guest must not claim through a NIC, in order. Guests that were given the same address, such
 // as a pair with VRRP, may both claim it.
 func (r Reservations) deniedTo(s specs.Spec, nic specs.NIC) (denied []netip.Addr) {
-	own, tagged := addressesOf(s), nic.TaggedVLANs()
+	own := addressesOf(s)
 	for _, address := range r.guests {
-		isNeighbour := address.bridge == nic.Bridge && (address.vlan == nic.VLAN || tagged.Contains(address.vlan))
+		isNeighbour := address.bridge == nic.Bridge && nic.IsInVLAN(address.vlan)
 		isOwn := slices.ContainsFunc(own, func(mine guestAddress) bool { return mine.Addr == address.Addr })
 		if isNeighbour && !isOwn {
 			denied = append(denied, address.Addr)
 		}
 	}
 	if nic.Network == "" {
-		denied = slices.Concat(denied, r.Cluster, r.OnBridge[nic.Bridge])
+		denied = append(denied, r.ofHostsFor(nic)...)
 	}
 
 	slices.SortFunc(denied, netip.Addr.Compare)
 	return slices.Compact(denied)
+}
+
+// ofHostsFor returns the addresses of the hosts, the witness and the services that may be on the network of a NIC on a bridge.
+// The subnets of the bridge tell the VLAN of an address. One that is in none of them may be in any.
+func (r Reservations) ofHostsFor(nic specs.NIC) (addresses []netip.Addr) {
+	var near, far []netip.Prefix
+	for _, address := range r.OnBridge[nic.Bridge] {
+		prefix, err := netip.ParsePrefix(address.Prefix)
+		switch {
+		case err != nil:
+		case nic.IsInVLAN(address.VLAN):
+			near = append(near, prefix)
+			addresses = append(addresses, prefix.Addr())
+		default:
+			far = append(far, prefix)
+		}
+	}
+
+	for _, address := range r.Cluster {
+		contains := func(subnet netip.Prefix) bool { return subnet.Contains(address) }
+		if slices.ContainsFunc(near, contains) || !slices.ContainsFunc(far, contains) {
+			addresses = append(addresses, address)
+		}
+	}
+	return addresses
+}
+
+// Blocked returns the static addresses of a guest that no NIC which may carry them can claim.
+func (r Reservations) Blocked(s specs.Spec) (blocked []specs.StaticAddress) {
+	for _, address := range s.StaticAddresses() {
+		carriers := s.NICs
+		if address.NIC >= 0 {
+			carriers = s.NICs[address.NIC : address.NIC+1]
+		}
+
+		mayClaim := func(nic specs.NIC) bool {
+			return nic.Type != specs.NICBridge || nic.MayClaimAnyAddress() || !slices.Contains(r.deniedTo(s, nic), address.Addr())
+		}
+		if len(carriers) > 0 && !slices.ContainsFunc(carriers, mayClaim) {
+			blocked = append(blocked, address)
+		}
+	}
+	return blocked
 }
 
 // Reserved returns the present reservations.
@@ -214,7 +262,7 @@ func (m *Machine) enforceNICRules(reserved Reservations) (found network.TapRepai
 		found.WasDamaged = found.WasDamaged || tap.WasDamaged
 		found.LacksCutoff = found.LacksCutoff || tap.LacksCutoff
 	}
-	return found, errors.Join(err, m.platform.limitNAT(m.guard, s))
+	return found, errors.Join(err, m.platform.limitNAT(m.guard, m.monitor, s))
 }
 
 // NICDrops returns what the filter of each NIC has dropped since the guest came to this host. A NIC without a filter has nil.

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -23,7 +24,7 @@ func TestAddressesAreReservedOnTheirOwnNetwork(t *testing.T) {
 	private := specs.NIC{Bridge: "vmn-back", Network: "back"}
 	reserved := Reservations{
 		Cluster:  []netip.Addr{netip.MustParseAddr("10.0.0.1")},
-		OnBridge: map[string][]netip.Addr{"br1": {netip.MustParseAddr("10.1.0.1")}},
+		OnBridge: map[string][]specs.LinkAddress{"br1": {{Prefix: "10.1.0.1/24"}}},
 	}
 	reserved.AddGuest(guestWithAddress("10.0.0.5", specs.NIC{Bridge: "br0"}))
 	reserved.AddGuest(guestWithAddress("10.0.20.5", specs.NIC{Bridge: "br0", VLAN: 20, IP: []string{"10.0.20.99", "10.0.21.0/24"}}))
@@ -41,6 +42,43 @@ func TestAddressesAreReservedOnTheirOwnNetwork(t *testing.T) {
 		if got := fmt.Sprint(trafficRules(s, 0, reserved).Reserved); got != want {
 			t.Errorf("%+v must not claim %s, want %s", s.NICs[0], got, want)
 		}
+	}
+}
+
+func TestHostsAreReservedOnlyInTheirVLAN(t *testing.T) {
+	host, witness, remote := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.9"), netip.MustParseAddr("192.0.2.1")
+	reserved := Reservations{
+		Cluster:  []netip.Addr{host, witness, remote},
+		OnBridge: map[string][]specs.LinkAddress{"br0": {{Prefix: "10.0.0.1/24"}, {Prefix: "10.0.20.1/24", VLAN: 20}}},
+	}
+
+	for want, nic := range map[string]specs.NIC{
+		"[10.0.0.1 10.0.0.9 192.0.2.1]":           {},
+		"[10.0.20.1 192.0.2.1]":                   {VLAN: 20},
+		"[192.0.2.1]":                             {VLAN: 30},
+		"[10.0.0.1 10.0.0.9 10.0.20.1 192.0.2.1]": {VLAN: 30, Trunk: specs.TrunkAll},
+	} {
+		nic.Bridge = "br0"
+		s := guestWithAddress(host.String(), nic)
+		got := trafficRules(s, 0, reserved).Reserved
+		if fmt.Sprint(got) != want || (len(reserved.Blocked(s)) > 0) != slices.Contains(got, host) {
+			t.Errorf("%+v must not claim %s, and is blocked from %v; want %s", nic, got, reserved.Blocked(s), want)
+		}
+	}
+}
+
+type hostWithoutCgroups struct{ TapManager }
+
+func (hostWithoutCgroups) CheckNATFilterSupport() error { return os.ErrPermission }
+
+func TestNATIsRefusedWithoutAControlGroup(t *testing.T) {
+	p, fake := testPlatform()
+	p.Network = hostWithoutCgroups{fake}
+	must(t, p.CheckPrerequisites(guestWithAddress("10.0.0.5", specs.NIC{Bridge: "br0"})))
+
+	err := p.CheckPrerequisites(specs.Spec{NICs: []specs.NIC{specs.NIC{Type: specs.NICUser}.Restricted()}})
+	if !errors.Is(err, ErrMissingPrerequisite) {
+		t.Errorf("got %v", err)
 	}
 }
 

@@ -1,11 +1,14 @@
 package vm
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"net"
 	"os"
 	"os/exec"
 	"runtime"
+	"slices"
 	"syscall"
 	"testing"
 
@@ -14,6 +17,7 @@ import (
 	"vmctl/store/needtest"
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
+	"vmctl/vm/specs"
 )
 
 // thisProcess stands for a QEMU, whose user networking makes the same system calls as the test.
@@ -55,13 +59,23 @@ func TestNATDoesNotReachItsHost(t *testing.T) {
 
 	service := listen() // a socket stays in the cgroup in which it was opened
 	host := hostNetwork{}
-	must(t, host.SetHostAccess(thisProcess{}, false))
+	setAccess := func(isAllowed, wantOlderSockets bool) {
+		t.Helper()
+		hasOlderSockets, err := host.SetHostAccess(thisProcess{}, isAllowed)
+		if err != nil || hasOlderSockets != wantOlderSockets {
+			t.Fatalf("older sockets escape: %t, %v", hasOlderSockets, err)
+		}
+	}
+
+	must(t, CheckNATFilterSupport())
+	setAccess(false, true)
 	expect(true, "127.0.0.1:80", "127.9.9.9:80", "0.0.0.0:80", "[::1]:80")
 	expect(false, "127.0.0.53:53", "192.0.2.1:80")
 
 	address, err := netlink.ParseAddr("192.0.2.1/32")
 	must(t, err)
-	must(t, errors.Join(netlink.AddrAdd(loopback, address), host.SetHostAccess(thisProcess{}, false)))
+	must(t, netlink.AddrAdd(loopback, address))
+	setAccess(false, false)
 	expect(true, "192.0.2.1:80")
 
 	forward := listen()
@@ -77,11 +91,34 @@ func TestNATDoesNotReachItsHost(t *testing.T) {
 		t.Errorf("%d drops were counted", got)
 	}
 
-	must(t, host.SetHostAccess(thisProcess{}, true))
+	setAccess(true, false)
 	expect(false, "127.0.0.1:80")
 
-	must(t, host.SetHostAccess(thisProcess{}, false))
+	setAccess(false, true)
 	runtime.LockOSThread()
 	must(t, os.WriteFile("/proc/thread-self/comm", []byte("msgr-worker-0"), 0))
 	expect(false, "192.0.2.1:6789")
+}
+
+// newWall is a host on which QEMU has opened its ports before it got its cgroup.
+type newWall struct{ TapManager }
+
+func (newWall) SetHostAccess(Guard, bool) (bool, error) { return true, nil }
+
+type humanMonitor struct{ lines []string }
+
+func (m *humanMonitor) Execute(_ context.Context, _ string, arguments, _ any) error {
+	m.lines = append(m.lines, fmt.Sprint(arguments.(qmpObject)["command-line"]))
+	return nil
+}
+
+func TestForwardedUDPPortIsOpenedBehindTheFilter(t *testing.T) {
+	nic := specs.NIC{Type: specs.NICUser, Slot: 3, Forward: []string{"tcp:127.0.0.1:8080:80", "udp:127.0.0.1:5353:53"}}
+	var monitor humanMonitor
+	must(t, Platform{Network: newWall{}}.limitNAT(nil, &monitor, specs.Spec{NICs: []specs.NIC{nic.Restricted()}}))
+
+	want := []string{"hostfwd_remove n2 udp:127.0.0.1:5353", "hostfwd_add n2 udp:127.0.0.1:5353-:53"}
+	if !slices.Equal(monitor.lines, want) {
+		t.Errorf("QEMU got %q", monitor.lines)
+	}
 }

@@ -145,7 +145,7 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errLaunch, err)
 	}
-	if err := p.limitNAT(guardConn, request.Spec); err != nil {
+	if err := p.limitNAT(guardConn, monitor, request.Spec); err != nil {
 		return nil, errors.Join(fmt.Errorf("%w: %w", ErrMissingPrerequisite, err), monitor.Close())
 	}
 	m := NewMachine(p, request.Spec, request.Layout, guardConn)
@@ -204,12 +204,12 @@ func (m *Machine) ReconnectToRunningQEMU(ctx context.Context) (err error) {
 	if err := m.platform.Network.TieToLease(ctx, m.guard, m.Spec()); err != nil { // the previous agent may not have got that far
 		m.platform.Log.Warn(untiedWarning, "vm", m.Spec().Name, "error", err)
 	}
-	if err := m.platform.limitNAT(m.guard, m.Spec()); err != nil {
-		m.platform.Log.Warn("cannot filter the guest's NAT", "vm", m.Spec().Name, "error", err)
-	}
 	monitor, err := connectMonitor(ctx, m.platform, m.guard, m.Spec(), m.layout)
 	if err != nil {
 		return err
+	}
+	if err := m.platform.limitNAT(m.guard, monitor, m.Spec()); err != nil {
+		m.platform.Log.Warn("cannot filter the guest's NAT", "vm", m.Spec().Name, "error", err)
 	}
 
 	// Left to RetryWriteThrough, because it may drain the disks, whose requests can wait for the rest of the adoption.

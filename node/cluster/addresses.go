@@ -7,28 +7,23 @@ import (
 )
 
 // Addresses returns the IP addresses at which the nodes and the witness are reached, and those that the nodes have on each bridge.
-func (p *Peers) Addresses() (reached []netip.Addr, onBridge map[string][]netip.Addr) {
+func (p *Peers) Addresses() (reached []netip.Addr, onBridge map[string][]specs.LinkAddress) {
 	add := func(endpoint string) {
 		if parsed, err := netip.ParseAddrPort(endpoint); err == nil && !parsed.Addr().IsUnspecified() {
 			reached = append(reached, parsed.Addr().Unmap().WithZone(""))
 		}
 	}
-	record, _ := p.Members.MembershipAndTLSIdentity()
-	for _, witness := range record.Witnesses {
-		add(witness.Addr)
+	for _, endpoint := range p.Members.witnessEndpoints() {
+		add(endpoint)
 	}
 	for _, path := range (Member{Addr: p.Members.AddrOf(p.Members.self), Paths: p.Members.ownPaths()}).allPaths() {
 		add(path.Addr)
 	}
 
-	onBridge = map[string][]netip.Addr{}
+	onBridge = map[string][]specs.LinkAddress{}
 	addOffer := func(offer specs.Offer) {
 		for name, link := range offer.Links {
-			for _, text := range link.Addresses {
-				if address, err := netip.ParseAddr(text); err == nil {
-					onBridge[name] = append(onBridge[name], address)
-				}
-			}
+			onBridge[name] = append(onBridge[name], link.Addresses...)
 		}
 	}
 	addOffer(p.Offer())
@@ -40,4 +35,13 @@ func (p *Peers) Addresses() (reached []netip.Addr, onBridge map[string][]netip.A
 		}
 	}
 	return reached, onBridge
+}
+
+// witnessEndpoints returns the address of each witness as it is stored, and as it was last resolved.
+func (m *Members) witnessEndpoints() (endpoints []string) {
+	record, _ := m.MembershipAndTLSIdentity()
+	for _, witness := range record.Witnesses {
+		endpoints = append(endpoints, witness.Addr, m.witnessAddr(witness.ID).resolved)
+	}
+	return endpoints
 }

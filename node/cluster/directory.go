@@ -210,7 +210,10 @@ func (m *Members) setReachedAt(local net.Addr) error {
 
 // witnessAddr is what this agent has found out about the addresses of a witness. A node that has missed a move of the witness
 // passes on the former address, so only a connection shows which one is right.
-type witnessAddr struct{ working, other string }
+type witnessAddr struct {
+	working, other string
+	resolved       string // the remote end of the last connection
+}
 
 func (m *Members) witnessAddr(id string) witnessAddr {
 	stored, _ := m.witnessAddrs.Load(id)
@@ -244,7 +247,7 @@ func (m *Members) dialWitness(ctx context.Context, id *transport.TLSIdentity, w 
 		defer m.mu.Unlock()
 		known := m.witnessAddr(w.ID)
 		if err == nil {
-			known.working = addr
+			known.working, known.resolved = addr, conn.RemoteAddr().String()
 		} else if known.working == addr {
 			known.working = ""
 		}

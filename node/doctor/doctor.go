@@ -57,7 +57,7 @@ func ExamineHost(ctx context.Context, guests ...specs.Spec) []Finding {
 		checkUEFI(vm.CheckUEFIInstalled(true)), checkSwtpm(), checkSmartctl(), checkSATATrim(), checkSATACommits(),
 		checkMemory(), checkShm(), checkSwap(), checkTun(), checkSwtpmProfile("/"),
 		checkMACFilter(network.CheckNICFilterSupport()), checkBridgeFirewall("/proc/sys/net/bridge", network.BridgesBlockedByFirewall),
-		checkBridgePorts("/sys/class/net"), checkSpanningTree("/sys/class/net"),
+		checkNATFilter(vm.CheckNATFilterSupport()), checkBridgePorts("/sys/class/net"), checkSpanningTree("/sys/class/net"),
 		checkDirtyTracking(uffd.SupportedMode()), checkLeaseBackstop(guard.CheckBackstop()), checkWatchdog("/dev/watchdog"), checkClock(),
 	)
 }
@@ -143,6 +143,15 @@ func checkMACFilter(err error) Finding {
 				"and a guest with vhost-net cannot switch to ft while it runs; run vmctl as root, on a kernel with eBPF, outside a container that forbids it"}
 	}
 	return Finding{GradeOK, "MAC filter", "can be loaded", ""}
+}
+
+func checkNATFilter(err error) Finding {
+	if err != nil {
+		return Finding{GradeWarning, "NAT filter", "cannot be installed: " + oneLine(err),
+			"a guest behind NAT starts here only with host-access=on; run vmctl as root, on a kernel with eBPF for cgroup v2, " +
+				"outside a container that forbids it"}
+	}
+	return Finding{GradeOK, "NAT filter", "can be installed", ""}
 }
 
 // checkBridgeFirewall reports the bridges whose traffic the host's firewall definitely blocks. If

@@ -2,16 +2,13 @@ package monitor
 
 import (
 	"context"
-	"net/netip"
 	"sync"
 	"time"
 
-	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
-	"vmctl/node/records"
 	"vmctl/node/service"
-	"vmctl/store"
+	"vmctl/node/service/hardware"
 	"vmctl/vm"
 	"vmctl/vm/wait"
 )
@@ -25,26 +22,11 @@ const (
 
 // Reservations returns the addresses of the cluster's hosts, witness, services and guests.
 func Reservations(base service.Base) (reserved vm.Reservations) {
-	reserved.Cluster, reserved.OnBridge = base.Peers.Addresses()
-	if err := reserveVirtualIPs(reserved.OnBridge, base.DB); err != nil {
-		base.Log.Debug("cannot reserve the addresses of services", "error", err)
-	}
-
+	reserved = hardware.ClusterAddresses(base)
 	for _, spec := range base.Guests.Specs() {
 		reserved.AddGuest(spec)
 	}
 	return reserved
-}
-
-// reserveVirtualIPs adds the addresses of the load-balanced services. Their backends only talk to them, and claim none.
-func reserveVirtualIPs(onBridge map[string][]netip.Addr, db *store.DB) error {
-	services, err := records.NewSharedSettings[api.LoadBalancedService](db, records.KindService, nil).All()
-	for _, s := range services {
-		if address, err := netip.ParsePrefix(s.Address); err == nil {
-			onBridge[s.Bridge] = append(onBridge[s.Bridge], address.Addr())
-		}
-	}
-	return err
 }
 
 // watchFilters keeps the filters and the MTUs of running guests' NICs current, until ctx is done. It acts at once when the

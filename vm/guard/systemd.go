@@ -42,11 +42,16 @@ type SystemdLauncher struct {
 
 func dialSystemd(ctx context.Context) (systemdConn, error) { return dbus.NewWithContext(ctx) }
 
+// IsSystemdInit makes the check of sd_booted(3).
+func IsSystemdInit() bool {
+	info, err := os.Lstat("/run/systemd/system")
+	return err == nil && info.IsDir()
+}
+
 // newSystemdLauncher returns a SystemdLauncher if systemd is the host's init and responds on D-Bus.
 // Otherwise the error gives the reason, and the caller should use a SetsidLauncher.
 func newSystemdLauncher(ctx context.Context) (*SystemdLauncher, error) {
-	// This is the check that sd_booted(3) makes.
-	if info, err := os.Lstat("/run/systemd/system"); err != nil || !info.IsDir() {
+	if !IsSystemdInit() {
 		return nil, errors.New("systemd is not this host's init")
 	}
 	m, err := dialSystemd(ctx)

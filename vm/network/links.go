@@ -33,30 +33,44 @@ func Links() (map[string]specs.Link, error) {
 
 	described := linkGraph(links).describe(vlans)
 	for name, link := range described {
-		link.Addresses = linkGraph(links).addressesOn(name, addresses)
+		link.Addresses = linkGraph(links).addressesOn(name, addresses, vlans)
 		described[name] = link
 	}
 	return described, nil
 }
 
 // addressesOn returns the host's lasting addresses on a link and on its VLAN interfaces.
-func (g linkGraph) addressesOn(name string, all []netlink.Addr) (addresses []string) {
-	var indexes []int
+func (g linkGraph) addressesOn(name string, all []netlink.Addr, ports portVLANs) (addresses []specs.LinkAddress) {
+	at := slices.IndexFunc(g, func(link netlink.Link) bool { return link.Attrs().Name == name })
+	index := g[at].Attrs().Index
+	vlans := map[int][]int{index: {0}} // by interface index
 	for _, link := range g {
-		if link.Attrs().Name == name {
-			indexes = append(indexes, link.Attrs().Index)
+		vlan, isVLAN := link.(*netlink.Vlan)
+		if isVLAN && vlan.ParentIndex == index {
+			vlans[vlan.Index] = []int{vlan.VlanId}
 		}
 	}
-	for _, link := range g {
-		if link.Type() == "vlan" && slices.Contains(indexes, link.Attrs().ParentIndex) {
-			indexes = append(indexes, link.Attrs().Index)
+
+	if filtersVLANs(g[at]) {
+		for _, own := range ports[int32(index)] {
+			if own.PortVID() {
+				vlans[index] = []int{int(own.Vid)}
+			}
+		}
+		for link, ids := range vlans {
+			if ids[0] == 1 { // it carries the untagged frames of the guests' ports
+				vlans[link] = []int{0, 1}
+			}
 		}
 	}
 
 	for _, address := range all {
 		isTemporary := address.IP.To4() == nil && address.Flags&unix.IFA_F_TEMPORARY != 0
-		if slices.Contains(indexes, address.LinkIndex) && !isTemporary {
-			addresses = append(addresses, address.IP.String())
+		if isTemporary {
+			continue
+		}
+		for _, vlan := range vlans[address.LinkIndex] {
+			addresses = append(addresses, specs.LinkAddress{Prefix: address.IPNet.String(), VLAN: vlan})
 		}
 	}
 	return addresses

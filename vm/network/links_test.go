@@ -1,10 +1,12 @@
 package network
 
 import (
+	"fmt"
 	"reflect"
 	"testing"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 
 	"vmctl/vm/specs"
 )
@@ -33,5 +35,24 @@ func TestLinksListWhatFramesCross(t *testing.T) {
 	}
 	if got := host.describe(vlans); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+func TestAddressesKnowTheirVLAN(t *testing.T) {
+	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Index: 1, Name: "br0"}}
+	host := linkGraph{bridge, &netlink.Vlan{LinkAttrs: netlink.LinkAttrs{Index: 2, ParentIndex: 1}, VlanId: 20}}
+	var all []netlink.Addr
+	for i, text := range []string{"10.0.0.1/24", "10.0.20.1/24", "10.9.0.1/24"} {
+		address, _ := netlink.ParseAddr(text)
+		address.LinkIndex = i + 1
+		all = append(all, *address)
+	}
+
+	for pvid, want := range []string{"[{10.0.0.1/24 0} ", "[{10.0.0.1/24 0} {10.0.0.1/24 1} ", "[{10.0.0.1/24 2} "} {
+		bridge.VlanFiltering = new(pvid > 0)
+		got := host.addressesOn("br0", all, portVLANs{1: {{Flags: nl.BRIDGE_VLAN_INFO_PVID, Vid: uint16(pvid)}}})
+		if fmt.Sprint(got) != want+"{10.0.20.1/24 20}]" {
+			t.Errorf("with the PVID %d: %v", pvid, got)
+		}
 	}
 }

@@ -76,6 +76,38 @@ func WallOffHost(cgroupDir string) (err error) {
 	return err
 }
 
+// CheckNATFilterSupport returns why WallOffHost would fail for a child of a cgroup v2, or nil.
+func CheckNATFilterSupport(cgroupDir string) error {
+	cgroup, err := os.Open(cgroupDir)
+	if err != nil {
+		return err
+	}
+	defer cgroup.Close()
+
+	_, err = bpflink.QueryPrograms(bpflink.QueryOptions{Target: int(cgroup.Fd()), Attach: ebpf.AttachCGroupInet4Connect})
+	if err != nil {
+		return fmt.Errorf("list the BPF programs of a control group: %w", explainDenial(err))
+	}
+
+	drops, dropsErr := ebpf.NewMap(dropsMap)
+	defer drops.Close()
+	clients, clientsErr := ebpf.NewMap(clientsMap)
+	defer clients.Close()
+	err = errors.Join(dropsErr, clientsErr)
+	if err != nil {
+		return explainDenial(err)
+	}
+
+	for _, hook := range natHooks {
+		loaded, err := natWall{local: alwaysLocal, drops: drops, clients: clients}.load(hook, filterName)
+		if err != nil {
+			return explainDenial(err)
+		}
+		_ = loaded.Close()
+	}
+	return nil
+}
+
 // OpenHost undoes WallOffHost.
 func OpenHost(cgroupDir string) error {
 	cgroup, err := os.Open(cgroupDir)
@@ -150,9 +182,13 @@ type natWall struct {
 	drops, clients *ebpf.Map
 }
 
+func (w natWall) load(hook ebpf.AttachType, name string) (*ebpf.Program, error) {
+	return ebpf.NewProgram(&ebpf.ProgramSpec{Name: name, Type: ebpf.CGroupSockAddr, AttachType: hook, Instructions: w.compile(hook)})
+}
+
 // attach replaces the hook's program in one step.
 func (w natWall) attach(cgroup *os.File, hook ebpf.AttachType, name string) error {
-	loaded, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: name, Type: ebpf.CGroupSockAddr, AttachType: hook, Instructions: w.compile(hook)})
+	loaded, err := w.load(hook, name)
 	if err != nil {
 		return err
 	}

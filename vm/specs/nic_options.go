@@ -114,6 +114,11 @@ func (n NIC) TaggedVLANs() Ranges {
 // IsTrunkOfAll reports whether the NIC has trunk=all.
 func (n NIC) IsTrunkOfAll() bool { return n.trunk() == TrunkAll }
 
+// IsInVLAN reports whether the NIC can send frames into a VLAN. 0 is the untagged network, which a priority tag reaches too.
+func (n NIC) IsInVLAN(vlan int) bool {
+	return vlan == n.VLAN || n.IsTrunkOfAll() || n.TaggedVLANs().Contains(vlan)
+}
+
 // MayServeDHCP reports whether the guest may hand out addresses and routes.
 func (n NIC) MayServeDHCP() bool { return isTrueOrUnset(n.DHCPServer) }
 

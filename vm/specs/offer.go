@@ -14,6 +14,7 @@ type Offer struct {
 	NoKVM       string `msgpack:"no_kvm,omitempty"`
 	NoTPM       string `msgpack:"no_tpm,omitempty"`
 	NoNICFilter string `msgpack:"no_nic_filter,omitempty"`
+	NoNATFilter string `msgpack:"no_nat_filter,omitempty"`
 	// LibTPMS is N for libtpms 0.N, or 0 if that is unknown. The format of a TPM's state changes only with N.
 	LibTPMS int `msgpack:"libtpms,omitempty"`
 	// TimeZone gives the host's offsets from UTC, or is empty if they are unknown. See localtime.Offsets.
@@ -28,7 +29,13 @@ type Link struct {
 	FilteredPort string      `msgpack:"filtered_port,omitempty"`
 	VLANs        []VLANRange `msgpack:"vlans,omitempty"`
 	// Addresses are the host's own on this link, in any VLAN.
-	Addresses []string `msgpack:"addresses,omitempty"`
+	Addresses []LinkAddress `msgpack:"subnets,omitempty"`
+}
+
+// LinkAddress is an address on a bridge.
+type LinkAddress struct {
+	Prefix string `msgpack:"prefix"`         // such as 10.0.0.1/24
+	VLAN   int    `msgpack:"vlan,omitempty"` // 0 if untagged
 }
 
 // Interface is a network interface of a host.
@@ -104,6 +111,9 @@ func (o Offer) ShortfallFor(s Spec, needs NICNeeds, node string) Shortfall {
 	for i := range s.NICs {
 		if s.NICNeedsFilter(i) && o.NoNICFilter != "" {
 			return Shortfall{fmt.Sprintf("nic %d: its traffic filter cannot be loaded there: %s", i, o.NoNICFilter), true}
+		}
+		if s.NICNeedsFilter(i) && s.NICs[i].Type == NICUser && o.NoNATFilter != "" {
+			return Shortfall{fmt.Sprintf("nic %d: its NAT cannot be kept from the host's services there: %s", i, o.NoNATFilter), true}
 		}
 	}
 

@@ -31,6 +31,8 @@ func TestShortfall(t *testing.T) {
 		"a VLAN filtered on both":  {onVLAN(20), filtering, filtering, "", false},
 		"no BPF":                   {onVLAN(20), plain, Offer{NoNICFilter: "forbidden"}, "nic 1: its traffic filter", true},
 		"no BPF, and no need":      {onVLAN(0), plain, Offer{NoNICFilter: "forbidden"}, "", false},
+		"no cgroup for NAT":        {Spec{NICs: []NIC{NIC{Type: NICUser}.Restricted()}}, plain, Offer{NoNATFilter: "forbidden"}, "nic 0: its NAT", true},
+		"no cgroup, and no NAT":    {onVLAN(20), plain, Offer{NoNATFilter: "forbidden"}, "", false},
 		"no swtpm":                 {Spec{TPM: new(true)}, plain, Offer{NoTPM: "install swtpm"}, "install swtpm", true},
 		"no KVM":                   {Spec{Accel: AccelKVM}, plain, Offer{NoKVM: "no KVM"}, "no KVM", true},
 		"neither, and no need":     {Spec{Accel: AccelTCG}, plain, Offer{NoKVM: "no KVM", NoTPM: "install swtpm"}, "", false},

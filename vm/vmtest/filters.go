@@ -11,13 +11,15 @@ import (
 
 func (NoTaps) CheckFilterSupport() error { return nil }
 
+func (NoTaps) CheckNATFilterSupport() error { return nil }
+
 func (NoTaps) RepairTap(string, network.NICRules) (network.TapRepair, error) {
 	return network.TapRepair{}, nil
 }
 
 func (NoTaps) TapDrops(string) network.Drops { return nil }
 
-func (NoTaps) SetHostAccess(vm.Guard, bool) error { return nil }
+func (NoTaps) SetHostAccess(vm.Guard, bool) (bool, error) { return false, nil }
 
 func (NoTaps) NATDrops(vm.Guard) network.Drops { return nil }
 

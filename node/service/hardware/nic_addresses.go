@@ -4,36 +4,46 @@ import (
 	"slices"
 
 	"vmctl/node/api"
+	"vmctl/node/records"
+	"vmctl/node/service"
+	"vmctl/store"
+	"vmctl/vm"
 	"vmctl/vm/specs"
 )
 
-// CheckAddressesAreFree refuses a static address of a host or the witness, unless the NIC may claim it. It skips those that
-// old had too.
+// ClusterAddresses returns the addresses of the cluster's hosts, witness and services.
+func ClusterAddresses(base service.Base) (reserved vm.Reservations) {
+	reserved.Cluster, reserved.OnBridge = base.Peers.Addresses()
+	if err := reserveVirtualIPs(reserved.OnBridge, base.DB); err != nil {
+		base.Log.Debug("cannot reserve the addresses of services", "error", err)
+	}
+	return reserved
+}
+
+// reserveVirtualIPs adds the addresses of the load-balanced services. Their backends only talk to them, and claim none.
+func reserveVirtualIPs(onBridge map[string][]specs.LinkAddress, db *store.DB) error {
+	services, err := records.NewSharedSettings[api.LoadBalancedService](db, records.KindService, nil).All()
+	for _, s := range services {
+		onBridge[s.Bridge] = append(onBridge[s.Bridge], specs.LinkAddress{Prefix: s.Address})
+	}
+	return err
+}
+
+// CheckAddressesAreFree refuses a static address of a host, the witness or a service, unless the NIC may claim it. It skips those
+// that old had too.
 func (s *Service) CheckAddressesAreFree(verb string, spec, old specs.Spec) error {
-	taken := s.addressesOfHosts(spec)
-	for _, address := range taken {
-		if !slices.Contains(s.addressesOfHosts(old), address) {
-			return api.Errorf(api.Usage, "%s %s: %s is the address of a host or the witness, so nic %d would block it", verb, spec.Name, address.Addr(), address.NIC).
+	if len(spec.StaticAddresses()) == 0 {
+		return nil
+	}
+
+	reserved := ClusterAddresses(s.Base)
+	known := reserved.Blocked(old)
+	for _, address := range reserved.Blocked(spec) {
+		if !slices.Contains(known, address) {
+			return api.Errorf(api.Usage, "%s %s: %s is the address of a host, the witness or a service, so nic %d would block it",
+				verb, spec.Name, address.Addr(), max(address.NIC, 0)).
 				WithHint("Choose another address, or give the NIC any-address=on.")
 		}
 	}
 	return nil
-}
-
-// addressesOfHosts returns the static addresses of a guest that its NICs must not claim.
-func (s *Service) addressesOfHosts(spec specs.Spec) []specs.StaticAddress {
-	static := spec.StaticAddresses()
-	if len(static) == 0 {
-		return nil
-	}
-
-	reached, onBridge := s.Peers.Addresses()
-	return slices.DeleteFunc(static, func(address specs.StaticAddress) bool {
-		if address.NIC < 0 {
-			return true
-		}
-		nic := spec.NICs[address.NIC]
-		isGuarded := nic.Type == specs.NICBridge && nic.Network == "" && !nic.MayClaimAnyAddress()
-		return !isGuarded || !slices.Contains(slices.Concat(reached, onBridge[nic.Bridge]), address.Addr())
-	})
 }

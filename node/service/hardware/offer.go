@@ -27,6 +27,7 @@ func (s *Service) WatchOffer(ctx context.Context) {
 		}
 		offer.NoKVM = describeLack(s.prerequisites(specs.Spec{Accel: specs.AccelKVM}))
 		offer.NoTPM = describeLack(s.prerequisites(specs.Spec{TPM: new(true)}))
+		offer.NoNATFilter = describeLack(vm.CheckNATFilterSupport())
 		offer.LibTPMS = vm.InstalledLibTPMS()
 		offer.TimeZone = localtime.Offsets(localtime.Zone(), time.Now())
 		if !canFilter { // the kernel does not take that back
