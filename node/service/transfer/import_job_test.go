@@ -40,7 +40,7 @@ func TestImportMapsEachNetwork(t *testing.T) {
 		work, err := importFiles(n, files, options)
 		n.Must(err)
 		notes := strings.Join(work.Foreign.Notes, "\n")
-		if !strings.Contains(notes, `"wan" and "lan" both become br0`) || !strings.Contains(notes, "MAC filter") {
+		if !strings.Contains(notes, `"wan" and "lan" both become br0`) {
 			t.Errorf("with one bridge: %s", notes)
 		}
 
@@ -54,6 +54,20 @@ func TestImportMapsEachNetwork(t *testing.T) {
 		options.Networks = map[string]string{"lam": "br1"}
 		_, err = importFiles(n, files, options)
 		n.WantRefusal(err, api.Usage, "lam")
+	})
+}
+
+func TestImportedNICKeepsItsSourceAddresses(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		files := map[string][]byte{"1.conf": []byte("name: fw\nmemory: 64\nnet0: virtio,bridge=wan\nnet1: virtio,bridge=lan\n")}
+		typed := map[string]specs.NIC{"lan": {Network: "lan", Filter: specs.FilterMAC}}
+		_, err := importFiles(n, files, api.ImportOptions{Path: "1.conf", NICs: typed})
+		n.Must(err)
+
+		nics := n.Guests.Get(n.Show("fw").UUID).Spec().NICs
+		if nics[0].Filter == specs.FilterMAC || nics[1].Filter != specs.FilterMAC {
+			t.Errorf("the NICs are %+v", nics)
+		}
 	})
 }
 

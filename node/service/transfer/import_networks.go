@@ -12,7 +12,6 @@ import (
 	"strings"
 
 	"vmctl/node/api"
-	"vmctl/vm"
 	"vmctl/vm/convert"
 	"vmctl/vm/network"
 	"vmctl/vm/specs"
@@ -64,6 +63,9 @@ func (c *importJob) planNICs() {
 		isDescribed := source != convert.NIC{IsNAT: true} // a bare disk gets a new NIC
 		if nic.Type == specs.NICBridge && isDescribed {   // no format says whether the guest relies on these
 			nic.DHCPServer, nic.AnyAddress = cmp.Or(nic.DHCPServer, new(true)), cmp.Or(nic.AnyAddress, new(true))
+			if !source.HasFirewall || len(c.guest.AllowIn)+len(c.guest.AllowOut) == 0 { // an active firewall of Proxmox VE has a MAC filter
+				nic.Filter = cmp.Or(nic.Filter, specs.FilterOff)
+			}
 		}
 		if nic.Type != specs.NICBridge {
 			c.exemptFromFirewall(i)
@@ -178,7 +180,7 @@ func isBridge(name string) bool {
 	return err == nil && info.IsDir()
 }
 
-// noteNetworks adds notes on networks that the user has joined, and on filters that the source did not have.
+// noteNetworks adds notes on networks that the user has joined.
 func (c *importJob) noteNetworks() {
 	for i, nic := range c.nics {
 		if nic.Type != specs.NICBridge {
@@ -190,11 +192,6 @@ func (c *importJob) noteNetworks() {
 		})
 		if one, other := c.guest.NICs[first].Segment(), c.guest.NICs[i].Segment(); one != other {
 			c.note("the separate networks %.80q and %.80q both become %s; keep them apart with --map", one, other, nic.Bridge+nic.Network)
-		}
-
-		withDefaults := vm.WithNewGuestDefaults(specs.Spec{NICs: []specs.NIC{nic}})
-		if withDefaults.NICs[0].Filter != nic.Filter {
-			c.note("its NICs get a MAC filter, which stops CARP, VRRP with a virtual MAC, and bridging in the guest; for those, set filter=off on the NIC")
 		}
 	}
 }
