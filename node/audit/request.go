@@ -206,11 +206,28 @@ func (a *arguments) removedItems(before *arguments) (list []string) {
 	for _, old := range before.fields {
 		m := listItem.FindStringSubmatch(old.path)
 		replaced := m != nil && slices.ContainsFunc(a.fields, func(f field) bool { return f.path == m[1] || strings.HasPrefix(f.path, m[1]+".") })
-		if replaced && !old.secret && old.value != "" && a.get(old.path) == "" {
+		if replaced && !old.secret && old.value != "" && a.get(old.path) == "" && !a.keepsOmitted(old.path) {
 			list = append(list, old.path+`="" (was `+quote(old.value)+")")
 		}
 	}
 	return list
+}
+
+// inheritedNICField matches the fields that a NIC keeps, or gets by itself, if a request omits them.
+var inheritedNICField = regexp.MustCompile(`^(nics\.\d+\.)(type|bridge|mac|slot|removable|filter|trunk|dhcp_server|any_address|host_access)$`)
+
+// keepsOmitted reports whether a field that the request omits is not removed by that.
+func (a *arguments) keepsOmitted(path string) bool {
+	m := inheritedNICField.FindStringSubmatch(path)
+	if m == nil {
+		return false
+	}
+
+	nic, name := m[1], m[2]
+	if name == "bridge" {
+		return a.get(nic+"network") != ""
+	}
+	return slices.ContainsFunc(a.fields, func(f field) bool { return strings.HasPrefix(f.path, nic) })
 }
 
 // quote sanitizes a value and quotes it if necessary, so that it cannot be mistaken for additional

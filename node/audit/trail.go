@@ -183,7 +183,7 @@ func (t *Trail) describe(r *http.Request, who origin, args *arguments) call {
 	}
 	var before *arguments
 	if spec, ok := t.LookupGuestSpec(r.PathValue("vm")); ok && r.Method == http.MethodPatch {
-		old, _ := json.Marshal(spec) // on error, the old values are not shown
+		old, _ := json.Marshal(spec.WithExplicitPermissions()) // on error, the old values are not shown
 		before = parseArguments(args.known, nil, old)
 	}
 	c.changes = args.describe(before)

@@ -61,6 +61,7 @@ func sampleSource() fakeSource {
 			Guests: []api.GuestUsage{{
 				VM: "till", CPUSeconds: 3, MemoryUsed: &pressure,
 				Disks: []api.DiskUsage{{Name: "disk0", WrittenBytes: 4096}}, Cards: []api.NICUsage{card},
+				Dropped: []api.DroppedFrames{{MAC: card.Name, Cause: "allow-in", Frames: 12}, {MAC: card.Name, Cause: "vlan", Frames: 1}},
 			}},
 		},
 	}
@@ -86,6 +87,8 @@ func TestMetrics(t *testing.T) {
 		`vmctl_guest_checkpoint_age_seconds{vm="till"} 0.25`, `vmctl_guest_checkpoints_total{vm="till"} 9`,
 		`vmctl_guest_tried_backup_works{vm="till"} 1`, `vmctl_guest_memory_used_ratio{vm="till"} 0.5`,
 		`vmctl_guest_disk_written_bytes_total{disk="disk0",vm="till"} 4096`, `vmctl_guest_network_receive_bytes_total{card="52:54:00:00:00:01",vm="till"} 7`,
+		`vmctl_guest_network_filtered_total{card="52:54:00:00:00:01",cause="allow-in",vm="till"} 12`,
+		`vmctl_guest_network_filtered_total{card="52:54:00:00:00:01",cause="vlan",vm="till"} 1`,
 		`vmctl_dr_copy_age_seconds{site="hq",uuid="1",vm="till"} 0.25`, `vmctl_dr_rpo_seconds{site="hq",uuid="1",vm="till"} 60`,
 		`vmctl_dr_here{site="hq",uuid="1",vm="till"} 1`, `vmctl_dr_here{site="leeds",uuid="2",vm="new"} 0`,
 		`vmctl_host_memory_pressure_ratio 0.5`, `vmctl_host_network_receive_bytes_total{card="52:54:00:00:00:01"} 7`,

@@ -4,9 +4,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"vmctl/node/events"
+	"vmctl/node/records"
+	"vmctl/node/service/hardware"
 	"vmctl/node/task"
 	"vmctl/vm/network"
 	"vmctl/vm/specs"
@@ -30,7 +33,8 @@ func (m *Monitor) watchDrops(ctx context.Context) {
 			if known == nil {
 				present[g.ID] = reportedDrops{}
 			}
-			for _, text := range present[g.ID].add(g.Spec(), now.Machine().NICDrops()) {
+			requests := func() records.NICRequests { return hardware.NICRequestsOf(m.Base, g.ID) }
+			for _, text := range present[g.ID].add(g.Spec(), now.Machine().NICDrops(), requests) {
 				if !isReportedAlready {
 					m.Journal.Record(events.Warning, "frames-dropped", g.Name(), g.Name()+" "+text)
 				}
@@ -49,7 +53,7 @@ type nicAndCause struct {
 type reportedDrops map[nicAndCause]bool
 
 // add returns a text for each default that has dropped its first frame. drops are by NIC.
-func (reported reportedDrops) add(spec specs.Spec, drops []network.Drops) (texts []string) {
+func (reported reportedDrops) add(spec specs.Spec, drops []network.Drops, requests func() records.NICRequests) (texts []string) {
 	for i, nic := range spec.NICs[:min(len(spec.NICs), len(drops))] {
 		for _, cause := range network.DropCauses {
 			key := nicAndCause{nic.MAC, cause}
@@ -59,6 +63,11 @@ func (reported reportedDrops) add(spec specs.Spec, drops []network.Drops) (texts
 			}
 
 			reported[key] = true
+			name, _, _ := strings.Cut(option, "=")
+			if slices.Contains(requests()[nic.MAC].Typed, name) {
+				continue
+			}
+
 			advice := fmt.Sprintf("run `vmctl vm nic set %s %d %s`", spec.Name, i, option)
 			if cause == network.DropHost && slices.ContainsFunc(spec.NICs[i+1:], isNAT) { // one of them cannot have it alone
 				advice = "give each of its NICs behind NAT " + option + ", in one `vmctl vm set`"

@@ -98,13 +98,18 @@ func (n NIC) whyBlocks(link cloudinit.Interface) string {
 	}
 
 	allowed, _ := ParseIPFilter(n.IP) // Problems reports the error
+	var missing []string
 	for _, prefix := range link.Addresses {
 		address := prefix.Addr()
 		isLinkLocal := address.Is6() && address.IsLinkLocalUnicast()
 		isListed := slices.ContainsFunc(allowed, func(network netip.Prefix) bool { return network.Contains(address) })
 		if len(allowed) > 0 && !isListed && !isLinkLocal {
-			return fmt.Sprintf("its ip= filter lacks %s; give it ip=%[1]s", address)
+			missing = append(missing, address.String())
 		}
 	}
-	return ""
+	if len(missing) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("its ip= filter lacks %s; give it ip=%s first, and remove a former address last",
+		strings.Join(missing, " and "), strings.Join(slices.Concat(n.IP, missing), ",ip="))
 }

@@ -67,7 +67,8 @@ func (e *Editor) Change(ctx context.Context, guestName string, specPatch []byte,
 
 // planPatch returns the change that a patch makes to base.
 func planPatch(ctx context.Context, g *guest.Guest, base specs.Spec, patch []byte) (change SpecChange, err error) {
-	change.patch = patch
+	alone, _ := specs.PatchSpec(specs.Spec{}, patch) // patchedSpec reports the error
+	change.patch, change.statedNICs = patch, alone.NICs
 	if change.Spec, err = patchedSpec(g, base, patch); err != nil {
 		return change, err
 	}
@@ -208,7 +209,7 @@ func (e *Editor) reconfigure(ctx context.Context, g *guest.Guest, op *guest.Oper
 		}
 	}
 	e.Journal.Record(events.Info, "guest-changed", spec.Name, spec.Name+" changed")
-	warnings = append(warnings, e.hardware.WarnUnfiltered(spec.Name, requested.Spec.NICs, old.NICs)...)
+	warnings = append(warnings, e.hardware.NoteNICRequests(old, spec, requested.statedNICs)...)
 	warnings = append(warnings, e.devices.ConflictWarnings(spec)...)
 	warnings = append(warnings, e.topology.WarningsAfterChange(g, old)...)
 	warnings = append(warnings, durableWarnings(spec, old.Protection.IsDurable())...)
@@ -373,8 +374,9 @@ type SpecChange struct {
 	WithDiskFileChanges func(op *guest.Operation, complete specs.Spec, change func() error) (warnings []string, err error)
 
 	setsPendingProtection bool
-	patch                 []byte // what the user has asked for, if the change comes from a patch
-	replacesPending       bool   // pending becomes all that is pending
+	patch                 []byte      // what the user has asked for, if the change comes from a patch
+	statedNICs            []specs.NIC // as the request gives them, if it lists the NICs
+	replacesPending       bool        // pending becomes all that is pending
 	pending               *specs.Pending
 }
 
@@ -413,7 +415,8 @@ func whyNeedsRestart(g *guest.Guest, old, spec specs.Spec) string {
 // AddNIC attaches a NIC to a guest.
 func (e *Editor) AddNIC(ctx context.Context, guestName string, nic specs.NIC, skipAdmission bool) (api.VM, error) {
 	return e.Reconfigure(ctx, guestName, operation.Change, skipAdmission, func(g *guest.Guest) (SpecChange, error) {
-		return SpecChange{Spec: e.withNIC(g.Spec(), nic)}, nil
+		spec := g.Spec()
+		return SpecChange{Spec: e.withNIC(spec, nic), statedNICs: append(spec.WithoutWalls().NICs, nic)}, nil
 	})
 }
 

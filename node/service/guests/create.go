@@ -63,6 +63,7 @@ type createOptions struct {
 	force bool
 	// hasDefaultLevel is set if the guest is protected although the user has not asked for that.
 	hasDefaultLevel bool
+	statedNICs      []specs.NIC // as the user gave them; nil for a clone or restore
 }
 
 // complete applies defaults to a spec and validates it. It also returns warnings about those
@@ -90,25 +91,24 @@ func (c *Creator) complete(requested specs.Spec, host vm.Host, fresh bool) (spec
 // creation is a guest on its way through the steps of create.
 type creation struct {
 	createOptions
-	op            *guest.Creation
-	spec          specs.Spec
-	requestedNICs []specs.NIC  // as the user gave them, without defaults
-	wantedDisks   []specs.Disk // with the pools in which they end
-	hasNewUUID    bool         // the requested UUID could not be used yet
-	warnNoKVM     func()
-	isAdmitted    bool
-	images        vm.SourceImages
-	guest         *guest.Guest
-	usedFiles     []string // the disks of all other guests
-	specWarnings  []string // from claim and prepare
-	warnings      []string // from the later steps
+	op           *guest.Creation
+	spec         specs.Spec
+	wantedDisks  []specs.Disk // with the pools in which they end
+	hasNewUUID   bool         // the requested UUID could not be used yet
+	warnNoKVM    func()
+	isAdmitted   bool
+	images       vm.SourceImages
+	guest        *guest.Guest
+	usedFiles    []string // the disks of all other guests
+	specWarnings []string // from claim and prepare
+	warnings     []string // from the later steps
 }
 
 // create creates a guest in five steps: claim, prepare, admit, provision and register. If writeDisks is not nil, it is called
 // to write the disks before the guest is registered.
 func (c *Creator) create(ctx context.Context, spec specs.Spec, opts createOptions, writeDisks func(context.Context, vm.Layout) error) (v api.VM, err error) {
 	err = c.Guests.DoCreation(ctx, operation.Create, spec.Name, func(ctx context.Context, op *guest.Creation) error {
-		n := &creation{createOptions: opts, op: op, spec: spec, requestedNICs: spec.NICs}
+		n := &creation{createOptions: opts, op: op, spec: spec}
 		v, err = c.build(ctx, n, writeDisks)
 		if err != nil && opts.hasDefaultLevel && !n.isAdmitted && c.wouldAdmitUnprotected(ctx, spec, opts) {
 			return withDefaultLevelHint(err)
@@ -332,7 +332,8 @@ func (c *Creator) register(ctx context.Context, n *creation) (api.VM, error) {
 	if missing := c.partnerPrerequisiteWarning(g); missing != "" {
 		warnings = append(warnings, missing)
 	}
-	warnings = slices.Concat(warnings, n.specWarnings, c.devices.ConflictWarnings(spec), c.hardware.WarnUnfiltered(spec.Name, n.requestedNICs, nil))
+	nicWarnings := c.hardware.NoteNICRequests(specs.Spec{}, spec, n.statedNICs)
+	warnings = slices.Concat(warnings, n.specWarnings, c.devices.ConflictWarnings(spec), nicWarnings)
 	warnings = append(warnings, c.topology.PlacementWarnings(g)...)
 	v := c.viewer.View(ctx, g)
 	warnings = append(warnings, durableWarnings(spec, false)...)
@@ -432,7 +433,7 @@ func (c *Creator) CreateWithDefaults(
 	ctx context.Context, spec specs.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error,
 ) (api.VM, error) {
 	complete := c.topology.WithDefaultLevel(c.withNewGuestDefaults(spec))
-	opts := createOptions{fresh: true, force: skipAdmission, hasDefaultLevel: complete.Protection.Level != spec.Protection.Level}
+	opts := createOptions{fresh: true, force: skipAdmission, statedNICs: spec.NICs, hasDefaultLevel: complete.Protection.Level != spec.Protection.Level}
 	return c.create(ctx, complete, opts, writeDisks)
 }
 

@@ -4,13 +4,16 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"vmctl/node/cli/clitest"
 	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
+	"vmctl/node/service/hardware"
 	"vmctl/store/needtest"
 	"vmctl/vm/network"
 	"vmctl/vm/specs"
@@ -116,6 +119,81 @@ func TestNICsBesideRelease050(t *testing.T) {
 		for _, patch := range []string{"allow_in: [icmp]", "nics: [{network: a, trunk: 20}]"} {
 			if err := n.Set("web", patch, false); !strings.Contains(fmt.Sprint(err), "does not know") {
 				t.Errorf("%s: %v", patch, err)
+			}
+		}
+	})
+}
+
+func TestNICsAreRestrictedAfterTheLastUpgrade(t *testing.T) {
+	needFilters(t)
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		advertise := func(speaks protocol.Number) {
+			info := s.A.Peers.Info("b")
+			info.Protocol = speaks
+			s.B.PretendInfo(info)
+			s.Must(s.A.Peers.SyncWith(t.Context(), "b"))
+			time.Sleep(time.Minute)
+		}
+
+		advertise(protocol.Oldest)
+		clitest.MustRun(s.A, "vmctl vm create web --memory 64M --protection none --nic bridge=br0 --nic bridge=br1,dhcp-server=on")
+		clitest.MustRun(s.A, "vmctl vm nic add web user")
+		clitest.MustRun(s.A, "vmctl vm nic set web 1 any-address=on")
+		time.Sleep(time.Minute)
+		wantNICs(s.A, "web", openNIC, openNIC, "host=true")
+
+		advertise(protocol.Current)
+		wantNICs(s.A, "web", closedNIC, "[] dhcp=true any=true", "host=false")
+
+		clitest.MustRun(s.A, "vmctl vm nic set web 2 host-access=on")
+		time.Sleep(time.Minute)
+		wantNICs(s.A, "web", closedNIC, "[] dhcp=true any=true", "host=true")
+	})
+}
+
+func TestTypedOptionsAreToldFromDefaults(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		clitest.MustRun(s.A, "vmctl vm create web --memory 64M --nic bridge=br0,trunk=none --nic bridge=br1,dhcp-server=on")
+		clitest.MustRun(s.A, "vmctl vm nic add web user,host-access=off")
+		clitest.MustRun(s.A, "vmctl vm nic set web 1 dhcp-server=off")
+		time.Sleep(time.Second)
+
+		spec := specOf(s.A, "web")
+		requests := hardware.NICRequestsOf(s.B.Base, spec.UUID)
+		for i, want := range []string{"[trunk]", "[dhcp-server]", "[host-access]"} {
+			if got := fmt.Sprint(requests[spec.NICs[i].MAC].Typed); got != want {
+				t.Errorf("nic %d: got %s, want %s", i, got, want)
+			}
+		}
+	})
+}
+
+func TestAdviceOnTheIPFilterWorks(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		clitest.MustRun(s.A, "vmctl vm create web --memory 64M --nic bridge=br0,ip=10.0.0.5 --ip 10.0.0.5/24")
+		const both = "ip=10.0.0.5,ip=10.0.0.6"
+		err := clitest.Run(s.A, "vmctl vm set web --ip 10.0.0.6/24").Err()
+		if !strings.Contains(fmt.Sprint(err), both) {
+			t.Errorf("the advice is: %v", err)
+		}
+
+		clitest.MustRun(s.A, "vmctl vm nic set web 0 "+both)
+		clitest.MustRun(s.A, "vmctl vm set web --ip 10.0.0.6/24")
+	})
+}
+
+func TestAuditLogNamesOnlyTheChangeOfANIC(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		clitest.MustRun(s.A, "vmctl vm create web --memory 64M --nic bridge=br0,dhcp-server=on --nic user")
+		for _, test := range []struct{ command, want string }{
+			{"vm nic set web 0 vlan=20", ": nics.0.vlan=20"},
+			{"vm nic set web 0 dhcp-server=off", ": nics.0.dhcp_server=false (was true)"},
+			{"vm set web --nic bridge=br0 --nic user", `: nics.0.vlan="" (was 20)`},
+		} {
+			clitest.MustRun(s.A, "vmctl "+test.command)
+			isLogged := func(text string) bool { return strings.HasSuffix(text, test.want) }
+			if logged := s.A.Logged("requested"); !slices.ContainsFunc(logged, isLogged) {
+				t.Errorf("%s: the log has %q", test.command, logged)
 			}
 		}
 	})

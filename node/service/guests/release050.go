@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/operation"
@@ -15,12 +16,16 @@ import (
 const durableConversionInterval = 5 * time.Second
 
 // ConvertToDurable makes this node's guests durable if they have protection resume from release 0.5.0, until ctx is done.
+// It also restricts the NICs that were added beside that release.
 // A migration of the database cannot do that: only the owner may change a record, and an upgrade drains each host first.
 func (e *Editor) ConvertToDurable(ctx context.Context) {
 	task.Every(ctx, durableConversionInterval, func() {
 		for _, g := range e.Guests.List() {
 			if g.State().Record().OwnProtection().LacksDurableSetting() && e.mayConvert(g) {
 				e.convertToDurable(ctx, g)
+			}
+			if e.mayConvert(g) {
+				e.restrictOpenNICs(ctx, g)
 			}
 		}
 	})
@@ -53,5 +58,26 @@ func (e *Editor) convertToDurable(ctx context.Context, g *guest.Guest) {
 
 	for _, text := range warnings {
 		e.Journal.Record(events.Warning, "guest-changed", g.Name(), text)
+	}
+}
+
+func (e *Editor) restrictOpenNICs(ctx context.Context, g *guest.Guest) {
+	_, isDue := e.hardware.WithOpenNICsRestricted(g.Spec())
+	if !isDue {
+		return
+	}
+
+	_, err := e.Reconfigure(ctx, g.ID, operation.Change, false, func(g *guest.Guest) (change SpecChange, _ error) {
+		change.Spec, _ = e.hardware.WithOpenNICsRestricted(g.Spec())
+		return change, nil
+	})
+	switch {
+	case err == nil:
+		e.Journal.Record(events.Info, "guest-changed", g.Name(), "the new NICs of "+g.Name()+" are restricted, now that all hosts are upgraded")
+	case api.AsError(err).Code == api.Usage: // the guest's own settings need the permissions
+		e.hardware.LeaveNICsOpen(g.ID)
+		e.Journal.Record(events.Warning, "filter-off", g.Name(), "the new NICs of "+g.Name()+" stay unrestricted: "+events.JoinLines(err.Error()))
+	default:
+		g.Log.Debug("cannot restrict the guest's NICs yet", "error", err)
 	}
 }
