@@ -27,7 +27,7 @@ var (
 	requestDuration = Flags.Duration("span", 3*time.Second, "how long to send requests in each measurement")
 	cuts            = Flags.Int("cuts", 20, "power cuts of each host with fast failover")
 	onlyPattern     = Flags.String("only", "",
-		`measure only the parts whose description, such as "1 CPU, 0 MB/s, 4096 MiB", "power cuts" or "four guests", matches this regexp`)
+		`measure only the parts whose description, such as "1 CPU, 0 MB/s, 4096 MiB", "power cuts", "four guests" or "firewall", matches this regexp`)
 )
 
 var levels = []string{"none", "resume", "ft"}
@@ -82,6 +82,7 @@ func Run(ctx context.Context) error {
 	large := guestConfig{1, 0, largeRAM}
 	parts = append(parts, part{"power cuts", large.RAM, true, large.measureSilences})
 	parts = append(parts, part{fourGuestsPart, 4 * smallRAM, false, measureNeighbours}, part{allQuiet, 4 * largeRAM, false, measureFourLarge})
+	parts = append(parts, part{"firewall", smallRAM, false, guestConfig{1, 0, smallRAM}.measureFirewall})
 	return samples.MeasureAndReport(func() error {
 		for _, p := range parts {
 			if !filter.MatchString(p.name) || *rounds == 0 {

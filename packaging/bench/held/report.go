@@ -26,13 +26,14 @@ type sample struct {
 	Cut         string             `json:"cut,omitempty"` // the host that lost power, in the measurement of Silence
 	Silence     float64            `json:"silence,omitempty"`
 	Beside      string             `json:"beside,omitempty"` // what the fourth guest was doing, in the measurement with four guests
+	Rules       string             `json:"rules,omitempty"`  // of the guest's firewall, in the measurement of that
 }
 
 func latency(s sample) float64 { return s.Median }
 func p99(s sample) float64     { return s.P99 }
 
 func report(all testbed.List[sample]) []*results.Table {
-	return []*results.Table{levelTable(all), stepTable(all), silenceTable(all), neighbourTable(all)}
+	return []*results.Table{levelTable(all), stepTable(all), silenceTable(all), neighbourTable(all), firewallTable(all)}
 }
 
 func samplesAt(all testbed.List[sample], guest guestConfig, link int, level string) testbed.List[sample] {

@@ -19,6 +19,8 @@ func TestReport(t *testing.T) {
 		{guestConfig: one, Level: "ft", Cut: cutOwner, Silence: 350},
 		{Beside: neighbourPaused, Median: 30, P99: 90},
 		{Beside: neighbourPaused, Median: 34, P99: 100},
+		{Level: "resume", Rules: noRules, Median: 1, Rate: 100, Bulk: 20},
+		{Level: "resume", Rules: fiftyRules, Median: 1.1, Rate: 96, Bulk: 19},
 	})
 	resultstest.Compare(t, tables)
 }
