@@ -240,7 +240,9 @@ func (c *Creator) admit(ctx context.Context, n *creation) (unreserve, untrack fu
 	if err != nil {
 		return nil, nil, err
 	}
-	n.spec = c.storage.WithFinalPools(n.spec, n.wantedDisks, n.op.DuePools)
+	if !n.fresh {
+		n.spec = c.storage.WithFinalPools(n.spec, n.wantedDisks, n.op.DuePools)
+	}
 	n.guest = c.Guests.NewGuestAtEpoch(n.spec, epoch, pooled...)
 	layout := storage.CreationLayout(n.guest)
 	if n.fresh { // a restore may be a site's failover, which must not depend on the sandbox
