@@ -27,7 +27,7 @@ prints the spec of an existing guest.
 Each node needs capacity for its own running guests plus the protected guests that it would take
 over if one other node failed. A guest that would not fit is refused (exit code 6) unless you
 use --force. The same applies if a host has too little free space to create the disks, or if
-another guest on the same bridge has the same MAC address.
+another guest on the same bridge has the same MAC or IP address.
 
 In a cluster that has grown, vmctl chooses the guest's node, unless the guest uses files
 of this host. A pair does so for --host-label and --anti-affinity. To choose the node
