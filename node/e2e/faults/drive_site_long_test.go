@@ -72,7 +72,7 @@ func (d driveSite) startGuest(level string) api.VM {
 	initrd := filepath.Join(d.dir, "initrd")
 	d.must(image.WriteExtendedInitrd(initrd, map[string]string{"bin/workload": d.writeFile("workload", "#!/bin/sh\nexec nc -ll -p 23 -e /bin/sh\n")}))
 	d.mustVmctl(d.A, "vm", "create", lab.GuestName, "--memory", "128M", "--kernel", image.Kernel, "--initrd", initrd, "--append", lab.GuestKernelCmdline(),
-		"--nic", "bridge=br0", "--disk", "64M,pool=p", "--protection", level, "--start")
+		"--nic", "bridge=br0", "--disk", "64M,pool=p", "--protection", level, "--durable=false", "--start")
 	if problem := d.awaitShell(); problem != "" {
 		d.t.Fatal(problem)
 	}

@@ -81,7 +81,7 @@ func TestLockedDirectoriesAreAwaited(t *testing.T) {
 		s.startSmallGuest(s.B, "web", "--disk", "size=1M,replica-pool=big", "--protection", "restart")
 		s.awaitProtected(s.B, "web")
 		own := s.writeFile("own.raw", strings.Repeat("\x00", 1<<20))
-		s.mustVmctl(s.A, "vm", "create", "own", "--disk", "path="+own+",format=raw")
+		s.mustVmctl(s.A, "vm", "create", "own", "--protection", "none", "--disk", "path="+own+",format=raw")
 		report, _ := s.vmctl(s.A, "doctor")
 		if strings.Count(report, "is encrypted with fscrypt") != 2 || !strings.Contains(report, "the disk "+own) {
 			t.Error("doctor must list the state directory, the pool and the disk outside of both")

@@ -194,7 +194,7 @@ func (s archivedSite) checkRepositories() {
 	}
 
 	s.vmctl("a", "vm rm bank --force")
-	s.vmctl("a", "import /srv/shown/bank.vmctl")
+	s.vmctl("a", "import --start /srv/shown/bank.vmctl")
 	s.awaitGuest("a", "bank", isRunning)
 	s.expectData("a", "bank")
 }

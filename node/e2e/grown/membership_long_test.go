@@ -61,7 +61,7 @@ func (c *cluster) runAtOnce(command string, hosts ...*lab.Host) (failed []*lab.H
 // TestLastSurvivor follows the manual after two of three hosts are lost for good.
 func TestLastSurvivor(t *testing.T) {
 	c, spare := newClusterWithSpare(t)
-	c.run(c.A, "--node a vm create till --protection none --memory 32M --disk 16M --protection restart --replica-on b --start")
+	c.run(c.A, "--node a vm create till --memory 32M --disk 16M --protection restart --replica-on b --start")
 	c.guests++
 	c.waitProtected()
 	c.lose(c.Node("c"), c.A)
