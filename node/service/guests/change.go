@@ -174,7 +174,8 @@ func (e *Editor) reconfigure(ctx context.Context, g *guest.Guest, op *guest.Oper
 		return api.VM{}, err
 	}
 	warnings = append(notes, warnings...)
-	pending, replaced := e.pendingAfter(g.State().Record().Pending, old, spec, requested)
+	wasPending := g.State().Record().Pending
+	pending, replaced := e.pendingAfter(wasPending, old, spec, requested)
 	warnings = append(warnings, replaced...)
 	op.Plan(changeParams(op.Header().Kind, old, spec, pending, requested))
 	if err := op.Store(); err != nil {
@@ -209,7 +210,7 @@ func (e *Editor) reconfigure(ctx context.Context, g *guest.Guest, op *guest.Oper
 		}
 	}
 	e.Journal.Record(events.Info, "guest-changed", spec.Name, spec.Name+" changed")
-	warnings = append(warnings, e.hardware.NoteNICRequests(old, spec, requested.statedNICs)...)
+	warnings = append(warnings, e.hardware.NoteNICRequests(wasPending.AppliedTo(old), pending.AppliedTo(spec), requested.statedNICs)...)
 	warnings = append(warnings, e.devices.ConflictWarnings(spec)...)
 	warnings = append(warnings, e.topology.WarningsAfterChange(g, old)...)
 	warnings = append(warnings, durableWarnings(spec, old.Protection.IsDurable())...)

@@ -124,25 +124,26 @@ func TestNICsBesideRelease050(t *testing.T) {
 	})
 }
 
+// advertiseProtocol makes host b claim a protocol.
+func advertiseProtocol(s *agenttest.Site, speaks protocol.Number) {
+	info := s.A.Peers.Info("b")
+	info.Protocol = speaks
+	s.B.PretendInfo(info)
+	s.Must(s.A.Peers.SyncWith(s.T.Context(), "b"))
+	time.Sleep(time.Minute)
+}
+
 func TestNICsAreRestrictedAfterTheLastUpgrade(t *testing.T) {
 	needFilters(t)
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
-		advertise := func(speaks protocol.Number) {
-			info := s.A.Peers.Info("b")
-			info.Protocol = speaks
-			s.B.PretendInfo(info)
-			s.Must(s.A.Peers.SyncWith(t.Context(), "b"))
-			time.Sleep(time.Minute)
-		}
-
-		advertise(protocol.Oldest)
+		advertiseProtocol(s, protocol.Oldest)
 		clitest.MustRun(s.A, "vmctl vm create web --memory 64M --protection none --nic bridge=br0 --nic bridge=br1,dhcp-server=on")
 		clitest.MustRun(s.A, "vmctl vm nic add web user")
 		clitest.MustRun(s.A, "vmctl vm nic set web 1 any-address=on")
 		time.Sleep(time.Minute)
 		wantNICs(s.A, "web", openNIC, openNIC, "host=true")
 
-		advertise(protocol.Current)
+		advertiseProtocol(s, protocol.Current)
 		wantNICs(s.A, "web", closedNIC, "[] dhcp=true any=true", "host=false")
 
 		clitest.MustRun(s.A, "vmctl vm nic set web 2 host-access=on")
@@ -253,5 +254,22 @@ func TestReorderedNICsOpenNoOtherNetwork(t *testing.T) {
 		if rules != "[tcp:443,nic=0]" {
 			t.Errorf("the rules are %s", rules)
 		}
+	})
+}
+
+func TestPendingNICIsRestrictedAfterTheLastUpgrade(t *testing.T) {
+	needFilters(t)
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		advertiseProtocol(s, protocol.Oldest)
+		clitest.MustRun(s.A, "vmctl vm create web --memory 64M --protection none --hotplug=false")
+		clitest.MustRun(s.A, "vmctl vm start web")
+		clitest.MustRun(s.A, "vmctl vm nic add web user --pending")
+		clitest.MustRun(s.A, "vmctl vm set web --description till")
+
+		advertiseProtocol(s, protocol.Current)
+		clitest.MustRun(s.A, "vmctl vm kill web")
+		clitest.MustRun(s.A, "vmctl vm start web")
+		time.Sleep(time.Minute)
+		wantNICs(s.A, "web", "host=false")
 	})
 }

@@ -34,7 +34,7 @@ func (p PendingChanges) ChangeOrDefer(ctx context.Context, guestName string, spe
 	}
 	return p.store(ctx, guestName, force, func(g *guest.Guest, next *nextStart) error {
 		change, err := planPatch(ctx, g, next.spec, specPatch)
-		next.spec, next.setsPendingProtection = change.Spec, change.setsPendingProtection
+		next.spec, next.setsPendingProtection, next.statedNICs = change.Spec, change.setsPendingProtection, change.statedNICs
 		return err
 	})
 }
@@ -42,6 +42,7 @@ func (p PendingChanges) ChangeOrDefer(ctx context.Context, guestName string, spe
 // AddNICOrDefer adds a NIC now if it can be hot-plugged, and otherwise at the next start.
 func (p PendingChanges) AddNICOrDefer(ctx context.Context, guestName string, nic specs.NIC, force bool) (api.VM, error) {
 	return p.store(ctx, guestName, force, func(_ *guest.Guest, next *nextStart) error {
+		next.statedNICs = append(next.spec.WithoutWalls().NICs, nic)
 		next.spec = p.Editor.withNIC(next.spec, nic)
 		return nil
 	})
@@ -101,6 +102,7 @@ type nextStart struct {
 	newDisks              []specs.Disk
 	isNow                 bool // that start is about to happen, and will undo the changes if it fails
 	setsPendingProtection bool
+	statedNICs            []specs.NIC
 }
 
 // store has edit change the guest's next start. It applies what the guest can take now, and stores the rest in the same write.
@@ -118,7 +120,7 @@ func (p PendingChanges) store(ctx context.Context, guestName string, force bool,
 		if err != nil {
 			return change, err
 		}
-		change = SpecChange{replacesPending: true, setsPendingProtection: start.setsPendingProtection}
+		change = SpecChange{replacesPending: true, setsPendingProtection: start.setsPendingProtection, statedNICs: start.statedNICs}
 		disks, newCDs := start.newDisks, specs.NewPending(old, next, nil).NewCDs(old)
 		if !isActive(g) && (start.isNow || len(waiting) == 0) {
 			change.Spec, change.pending = next, specs.NewPending(next, next, disks)
