@@ -67,9 +67,10 @@ func newGuestRoot(t *testing.T) guestRoot {
 		passwd += account + ":x:1:1::" + g.dir + "/home/" + account + ":/bin/sh\n"
 	}
 	g.write("etc/passwd", passwd)
-	for _, program := range []string{"passwd", "systemctl", "sync"} {
-		g.write("bin/"+program, "#!/bin/sh\necho \"$@\" >>"+g.dir+"/"+program+".log\n")
+	for _, program := range []string{"systemctl", "sync"} {
+		g.write("bin/"+program, "#!/bin/sh\n")
 	}
+	g.write("bin/chpasswd", "#!/bin/sh\necho \"$@\" \"$(cat)\" >>"+g.dir+"/chpasswd.log\n")
 	return g
 }
 
@@ -79,16 +80,17 @@ func TestRemovedLoginsAreRevoked(t *testing.T) {
 	both := key + "\n" + other + "\n"
 	first := &CloudInit{User: "anna", SSHKeys: []string{key, other}, Password: hash}
 	own := "#cloud-config\nbootcmd: [date]\n"
+	compose := own + "write_files:\n- path: /srv/compose.yaml\n  content: |\n    services:\n      web:\n        user: www-data\n"
 
 	for name, test := range map[string]struct {
 		before, after *CloudInit
 		keys          map[string]string // by account; all others keep both
-		locked        string
+		erased        string
 	}{
 		"nothing":    {before: first, after: first.Clone()},
 		"a key":      {first, &CloudInit{User: "anna", SSHKeys: []string{key}, Password: hash}, map[string]string{"anna": key + "\n"}, ""},
-		"a password": {first, &CloudInit{User: "anna", SSHKeys: first.SSHKeys}, nil, "-l anna\n"},
-		"a user":     {first, &CloudInit{User: "ben", SSHKeys: first.SSHKeys, Password: hash}, map[string]string{"anna": ""}, "-l anna\n"},
+		"a password": {first, &CloudInit{User: "anna", SSHKeys: first.SSHKeys}, nil, "-e anna:*\n"},
+		"a user":     {first, &CloudInit{User: "ben", SSHKeys: first.SSHKeys, Password: hash}, map[string]string{"anna": ""}, "-e anna:*\n"},
 		"a key beside user data": {
 			&CloudInit{User: "anna", SSHKeys: first.SSHKeys, UserData: own, Revision: 1},
 			&CloudInit{User: "anna", SSHKeys: []string{other}, UserData: own}, map[string]string{"anna": other + "\n"}, "",
@@ -96,6 +98,14 @@ func TestRemovedLoginsAreRevoked(t *testing.T) {
 		"a key in user data": {
 			&CloudInit{UserData: own + "ssh_authorized_keys: [" + key + ", " + other + "]\n"},
 			&CloudInit{UserData: own + "ssh_authorized_keys: [" + key + "]\n"}, map[string]string{"debian": key + "\n"}, "",
+		},
+		"a key beside another program's user": {
+			&CloudInit{UserData: compose + "ssh_authorized_keys: [" + key + ", " + other + "]\n"},
+			&CloudInit{UserData: compose + "ssh_authorized_keys: [" + key + "]\n"}, map[string]string{"debian": key + "\n"}, "",
+		},
+		"a key in the user data of Proxmox VE": {
+			&CloudInit{UserData: own + "user: anna\nssh_authorized_keys: [" + key + ", " + other + "]\n"},
+			&CloudInit{UserData: own + "user: anna\nssh_authorized_keys: [" + key + "]\n"}, map[string]string{"anna": key + "\n"}, "",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -120,8 +130,8 @@ func TestRemovedLoginsAreRevoked(t *testing.T) {
 					t.Errorf("%s has the keys %q, want %q", account, got, want)
 				}
 			}
-			if g.read("passwd.log") != test.locked {
-				t.Errorf("passwd has run with %q, want %q", g.read("passwd.log"), test.locked)
+			if g.read("chpasswd.log") != test.erased {
+				t.Errorf("chpasswd has run with %q, want %q", g.read("chpasswd.log"), test.erased)
 			}
 
 			g.write("home/anna/.ssh/authorized_keys", both)

@@ -7,9 +7,9 @@ secrets() { seed "$1" | grep -oE 'AAAA[A-Za-z0-9+/]{60,}|[$][0-9a-z]+[$][A-Za-z0
 accounts() {
   {
     seed "$1"
-    seed "$1" | grep -q '^ *user:' || cat /etc/cloud/cloud.cfg
+    seed "$1" | grep -q '^user:' || grep -qsx '  user:' "$1/vendor-data.txt" || cat /etc/cloud/cloud.cfg
     seed "$1" | grep -q '^ *disable_root: *false' && echo 'name: root'
-  } | sed -n 's/^[ -]*name: *["'\'']*\([A-Za-z0-9_][A-Za-z0-9_.-]*\).*/\1/p'
+  } | sed -n 's/^user:/name:/; s/^[ -]*name: *["'\'']*\([A-Za-z0-9_][A-Za-z0-9_.-]*\).*/\1/p'
 }
 logins() {
   for account in $(accounts "$1"); do
@@ -27,7 +27,9 @@ done | sort -u | while read -r account secret; do
     keys=$(awk -F: -v account="$account" '$1 == account { print $6 }' /etc/passwd)/.ssh/authorized_keys
     grep -qsF "$secret" "$keys" && sed -i "\\|$secret|d" "$keys"
     ;;
-  *) cut -d: -f1,2 /etc/shadow | grep -qxF "$account:$secret" && passwd -l "$account" ;;
+  *) # cloud-init would undo a mere lock for an account with lock_passwd: false
+    cut -d: -f1,2 /etc/shadow | grep -qxF "$account:$secret" && echo "$account:*" | chpasswd -e
+    ;;
   esac
 done
 sync
