@@ -13,6 +13,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cli/clitest"
 	"vmctl/node/service/agenttest"
+	"vmctl/vm/cloudinit"
 	"vmctl/vm/specs"
 	"vmctl/vm/vmtest"
 )
@@ -95,6 +96,26 @@ func TestRestoreKeepsTheVLAN(t *testing.T) {
 		s.WantExecution(id, vmtest.Execution{Host: "a", Boot: 1})
 		if nic := s.A.Guests.Get(id).Spec().NICs[0]; nic.Bridge != "br1" || nic.VLAN != 66 {
 			t.Errorf("the guest has left its quarantine: %+v", nic)
+		}
+	})
+}
+
+// The restored disks have a network file for the NIC that is gone, and cloud-init replaces it only in a new instance.
+func TestRestoreWithoutARemovedNICIsANewInstance(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		spec := agenttest.Spec("web", specs.ProtectNone)
+		spec.NICs = []specs.NIC{{Bridge: "br0"}, {Bridge: "br1"}}
+		spec.CloudInit = new(cloudinit.CloudInit)
+		n.MustCreate(spec)
+		g := n.Guests.Get(n.Show("web").UUID)
+		seen := g.Spec().CloudInit.Revision
+		clitest.MustRun(n, "vmctl snapshot create web first")
+		clitest.MustRun(n, "vmctl vm nic rm web 0")
+
+		clitest.MustRun(n, "vmctl snapshot restore web first")
+		restored := g.Spec()
+		if len(restored.NICs) != 1 || restored.CloudInit.Revision <= seen {
+			t.Errorf("the guest has %d NICs, and the revision %d after %d", len(restored.NICs), restored.CloudInit.Revision, seen)
 		}
 	})
 }

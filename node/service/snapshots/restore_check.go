@@ -50,6 +50,7 @@ func (r *Restorer) planReversion(g *guest.Guest, snap snapshot.Snapshot, options
 			WithHint("Restore with --no-memory, which boots the guest on its present network, or accept the former NIC with --force.")
 	}
 	spec = withPresentSettings(spec, now)
+	spec = spec.WithSeedRevisedAfter(snap.Spec) // the restored disks have seen the snapshot's seed
 
 	if resumes && !slices.Equal(spec.DeviceHardware(), snap.Spec.DeviceHardware()) {
 		return to, api.Errorf(api.Conflict, "restore %s: it has devices that the memory of snapshot %s does not know", now.Name, snap.Name).

@@ -79,7 +79,7 @@ func withPresentSettings(then, now specs.Spec) specs.Spec {
 	}
 
 	restored.CloudInit = restoredCloudInit(then, now)
-	return restored.WithFirewallOf(now).WithSeedRevisedAfter(then) // the restored disks have seen the snapshot's revision
+	return restored.WithFirewallOf(now)
 }
 
 // restoredCloudInit keeps the present settings, so that a replaced key or password does not return. Addresses belong to NICs, and
