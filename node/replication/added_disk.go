@@ -54,7 +54,7 @@ type addedDiskCopier struct {
 	}
 	offline interface {
 		copyOffline(ctx context.Context, disks []specs.Disk, sizes []records.DiskSize, diskLedger *ledger.Ledger,
-			connect func(context.Context, *mirror.Replicator) error) error
+			mustVerify bool, connect func(context.Context, *mirror.Replicator) error) error
 	}
 
 	copied atomic.Pointer[copiedDisk] // see CopyAddedDisk
@@ -69,7 +69,7 @@ func (s *addedDiskCopier) CopyAddedDisk(ctx context.Context, newSpec specs.Spec,
 	checkUnwritten := s.guest.WatchForWriters(d)
 	sizes, err := s.images.imageSizes(ctx, []specs.Disk{d})
 	if err == nil {
-		err = s.offline.copyOffline(ctx, []specs.Disk{d}, sizes, nil, func(ctx context.Context, copier *mirror.Replicator) error {
+		err = s.offline.copyOffline(ctx, []specs.Disk{d}, sizes, nil, false, func(ctx context.Context, copier *mirror.Replicator) error {
 			if err := s.partner.syncRecords(ctx); err != nil {
 				return err
 			}

@@ -55,12 +55,17 @@ type offlineCopier struct {
 // returns nil, and one that is in sync stays so throughout if it can. The caller must prevent the guest from starting and
 // its disks from changing in the meantime.
 func (s *offlineCopier) ResyncStoppedGuest(ctx context.Context, progress func(mirror.State)) error {
+	return s.ResyncAndVerifyStoppedGuest(ctx, false, progress)
+}
+
+// ResyncAndVerifyStoppedGuest is ResyncStoppedGuest for a migration. With mustVerify, it also waits for a verification that is due.
+func (s *offlineCopier) ResyncAndVerifyStoppedGuest(ctx context.Context, mustVerify bool, progress func(mirror.State)) error {
 	sizes, err := s.images.imageSizes(ctx, s.guest.Spec().LocalDisks())
 	if err != nil { // the replica may be the only usable copy, so it stays as it is
 		return err
 	}
 	if s.mayKeepStoppedInSync(ctx) {
-		if err = s.resyncStopped(ctx, sizes, true, progress); err == nil || ctx.Err() != nil || storeReadError(s.guest, err) {
+		if err = s.resyncStopped(ctx, sizes, true, mustVerify, progress); err == nil || ctx.Err() != nil || storeReadError(s.guest, err) {
 			return err
 		}
 		s.guest.Log.Info("the replica is outdated during its resync", "reason", err)
@@ -71,9 +76,9 @@ func (s *offlineCopier) ResyncStoppedGuest(ctx context.Context, progress func(mi
 	}
 
 	alteration := s.guest.Ledger().LastAlteration()
-	err = s.resyncStopped(ctx, sizes, false, progress)
+	err = s.resyncStopped(ctx, sizes, false, mustVerify, progress)
 	if err != nil && ctx.Err() == nil && s.guest.Ledger().LastAlteration() != alteration { // a verification has ended the link
-		return s.resyncStopped(ctx, sizes, false, progress)
+		return s.resyncStopped(ctx, sizes, false, mustVerify, progress)
 	}
 	return err
 }
@@ -86,7 +91,7 @@ func (s *offlineCopier) mayKeepStoppedInSync(ctx context.Context) bool {
 
 // resyncStopped does the work of ResyncStoppedGuest. If isEligible is set, the replica is not outdated, and is resynced like
 // that of a held guest.
-func (s *offlineCopier) resyncStopped(ctx context.Context, sizes []records.DiskSize, isEligible bool, progress func(mirror.State)) (err error) {
+func (s *offlineCopier) resyncStopped(ctx context.Context, sizes []records.DiskSize, isEligible, mustVerify bool, progress func(mirror.State)) (err error) {
 	// A local Epoch of 0 means that the guest never ran here, so the disks would be mistaken for a
 	// replica. Record the current ownership epoch instead.
 	if now := s.guest.State(); now.LocalState().Epoch == 0 {
@@ -96,9 +101,9 @@ func (s *offlineCopier) resyncStopped(ctx context.Context, sizes []records.DiskS
 	}
 	if len(sizes) == 0 {
 		err = s.connectOffline(ctx, nil, isEligible, nil)
-	} else if err = s.copyDisks(ctx, sizes, isEligible, progress); err == nil {
+	} else if err = s.copyDisks(ctx, sizes, isEligible, mustVerify, progress); err == nil {
 		if !s.partner.awaitCleanReplica(ctx) && s.guest.State().Record().Migration != nil { // the destination may have lost power
-			if err := s.copyDisks(ctx, sizes, isEligible, progress); err != nil {
+			if err := s.copyDisks(ctx, sizes, isEligible, mustVerify, progress); err != nil {
 				return err
 			}
 			s.partner.awaitCleanReplica(ctx)
@@ -114,8 +119,8 @@ func (s *offlineCopier) resyncStopped(ctx context.Context, sizes []records.DiskS
 }
 
 // copyDisks resyncs all disks with the replica. Unless that is eligible for failover, it reconnects as often as necessary.
-func (s *offlineCopier) copyDisks(ctx context.Context, sizes []records.DiskSize, isEligible bool, progress func(mirror.State)) error {
-	return s.copyOffline(ctx, s.guest.Spec().LocalDisks(), sizes, s.guest.Ledger(), func(ctx context.Context, copier *mirror.Replicator) error {
+func (s *offlineCopier) copyDisks(ctx context.Context, sizes []records.DiskSize, isEligible, mustVerify bool, progress func(mirror.State)) error {
+	return s.copyOffline(ctx, s.guest.Spec().LocalDisks(), sizes, s.guest.Ledger(), mustVerify, func(ctx context.Context, copier *mirror.Replicator) error {
 		defer task.Start(ctx, func(ctx context.Context) {
 			task.Every(ctx, minRetryDelay, func() { progress(copier.State()) })
 		})()
@@ -133,9 +138,9 @@ func (s *offlineCopier) copyDisks(ctx context.Context, sizes []records.DiskSize,
 }
 
 // copyOffline copies disks that no QEMU has open. connect must attach streams to the copier, and its context ends when the copy
-// is complete. diskLedger may be nil.
+// is complete. diskLedger may be nil, unless mustVerify is set.
 func (s *offlineCopier) copyOffline(ctx context.Context, disks []specs.Disk, sizes []records.DiskSize, diskLedger *ledger.Ledger,
-	connect func(context.Context, *mirror.Replicator) error,
+	mustVerify bool, connect func(context.Context, *mirror.Replicator) error,
 ) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -146,17 +151,16 @@ func (s *offlineCopier) copyOffline(ctx context.Context, disks []specs.Disk, siz
 	}
 
 	isBackground := s.guest.State().Record().Migration == nil // it must not lock the user's tools out of the images
-	isVerified := !isBackground && diskLedger != nil          // a migration makes the replica the reference
 	var copier *mirror.Replicator
 	options := mirror.Options{
 		Guest: s.guest.ID, Epoch: s.guest.State().Epoch(), Outdated: true, MarkReplicaOutdated: s.eligibility.markOutdated,
 		RateLimit: s.pacer.diskRate, Ledger: diskLedger,
 		MarkReplicaInSync: func(ctx context.Context) error {
 			copier.AwaitFirstDataGeneration(ctx) // both ledgers must store a common generation ID, or migrating back needs a full resync
-			if isVerified && copier.State().Full {
+			if !isBackground && diskLedger != nil && copier.State().Full {
 				markLedgerVerified(s.guest)
 			}
-			if !isVerified || !diskLedger.NeedsReplicaVerification() {
+			if !mustVerify || !diskLedger.NeedsReplicaVerification() {
 				finish(nil)
 			}
 			return nil
@@ -180,7 +184,7 @@ func (s *offlineCopier) copyOffline(ctx context.Context, disks []specs.Disk, siz
 		return err
 	}
 	defer task.Start(ctx, func(ctx context.Context) { _ = copier.Serve(ctx, nil) })()
-	if isVerified {
+	if mustVerify {
 		defer task.Start(ctx, func(ctx context.Context) { s.verifyWhenInSync(ctx, copier, finish) })()
 	}
 	if err = connect(ctx, copier); isDone.Load() {

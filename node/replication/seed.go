@@ -60,7 +60,7 @@ type replicaSeeder struct {
 		reconfigure(ctx context.Context, m *state.Machine, request *reconfiguration) error
 	}
 	offline interface {
-		resyncStopped(ctx context.Context, sizes []records.DiskSize, isEligible bool, progress func(mirror.State)) (err error)
+		resyncStopped(ctx context.Context, sizes []records.DiskSize, isEligible, mustVerify bool, progress func(mirror.State)) (err error)
 	}
 
 	active atomic.Pointer[activeSeed] // nil unless a seed is being copied
@@ -140,7 +140,7 @@ func (s *replicaSeeder) attachStoppedSuccessor(ctx context.Context, err error) {
 		sizes, err = s.images.imageSizes(ctx, s.guest.Spec().LocalDisks())
 	}
 	if err == nil {
-		err = s.offline.resyncStopped(ctx, sizes, true, func(mirror.State) {})
+		err = s.offline.resyncStopped(ctx, sizes, true, false, func(mirror.State) {})
 	}
 	if err != nil {
 		s.guest.Log.Info("the new replica is outdated until its resync", "reason", err)

@@ -55,15 +55,10 @@ func TestStoppedGuestMovesWithAnUnnoticedEdit(t *testing.T) {
 			time.Sleep(time.Minute)
 
 			const edit = "an edit"
-			g := s.A.Guests.Get(id)
-			image, err := os.OpenFile(g.DiskFile(g.Spec().Disks[0]).Path, os.O_WRONLY, 0)
-			s.Must(err)
-			_, err = image.WriteString(edit)
-			s.Must(errors.Join(err, image.Close(), g.Ledger().UpdateImageFingerprint("d0")))
-			g.Ledger().Unverified = true
+			editUnnoticed(s, id, edit)
 
 			clitest.MustRun(s.A, command)
-			g = s.B.Guests.Get(id)
+			g := s.B.Guests.Get(id)
 			content, err := os.ReadFile(g.DiskFile(g.Spec().Disks[0]).Path)
 			s.Must(err)
 			if !g.IsOwner() || !strings.HasPrefix(string(content), edit) {
@@ -71,4 +66,39 @@ func TestStoppedGuestMovesWithAnUnnoticedEdit(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestForcedMoveOfAStoppedGuestSkipsTheVerification(t *testing.T) {
+	for _, mayBeEdited := range []bool{false, true} {
+		agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+			spec := agenttest.Spec("web", specs.ProtectRestart)
+			spec.Disks = []specs.Disk{{Name: "d0", Size: specs.MiB, Format: specs.FormatRaw}}
+			id := s.A.MustCreate(spec)
+			time.Sleep(time.Minute)
+
+			const edit = "an edit"
+			editUnnoticed(s, id, edit)
+			s.A.Guests.Get(id).Ledger().MayBeEdited = mayBeEdited
+
+			clitest.MustRun(s.A, "vmctl migrate web --force")
+			g := s.B.Guests.Get(id)
+			content, err := os.ReadFile(g.DiskFile(g.Spec().Disks[0]).Path)
+			s.Must(err)
+
+			wasVerified := strings.HasPrefix(string(content), edit)
+			if !g.IsOwner() || wasVerified != mayBeEdited {
+				t.Errorf("may be edited: %t; host %s owns the guest; the replica was verified: %t", mayBeEdited, g.OwnerName(), wasVerified)
+			}
+		})
+	}
+}
+
+// editUnnoticed changes the disk d0 on host a so that only a verification finds it, and makes one due.
+func editUnnoticed(s *agenttest.Site, id, edit string) {
+	g := s.A.Guests.Get(id)
+	image, err := os.OpenFile(g.DiskFile(g.Spec().Disks[0]).Path, os.O_WRONLY, 0)
+	s.Must(err)
+	_, err = image.WriteString(edit)
+	s.Must(errors.Join(err, image.Close(), g.Ledger().UpdateImageFingerprint("d0")))
+	g.Ledger().Unverified = true
 }

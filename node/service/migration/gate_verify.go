@@ -19,14 +19,7 @@ import (
 func (m *Migrator) verifyBeforeMove(ctx context.Context, g *guest.Guest, mv move, found *findings) error {
 	isDue := g.Spec().Protection.Level != specs.ProtectNone && g.Ledger().NeedsReplicaVerification()
 	isOffline := mv.checkCopy != nil && !g.IsRunning() // its copy includes the verification
-	if !isDue || isOffline {
-		return nil
-	}
-
-	// After a crash a difference is unlikely, and the new owner's verification saves it on this node. But a guest that has seen
-	// an edit must not continue without it.
-	cannotWait := mv.isForced || mv.isUrgent || mv.hasCrashed || m.uplinks.IsCutOff(g) || g.Space.PoolToLeave() != ""
-	if cannotWait && !g.Ledger().MayHaveUnnoticedEdit() {
+	if !isDue || isOffline || m.maySkipVerification(g, mv) {
 		return nil
 	}
 
@@ -48,6 +41,13 @@ func (m *Migrator) verifyBeforeMove(ctx context.Context, g *guest.Guest, mv move
 			WithHint("`vmctl vm show %s` shows the state of the replica.", g.Name())
 	}
 	return nil
+}
+
+// maySkipVerification reports whether a move proceeds with an unverified replica. After a crash a difference is unlikely, and the
+// new owner's verification saves it on this node. But a guest that has seen an edit must not continue without it.
+func (m *Migrator) maySkipVerification(g *guest.Guest, mv move) bool {
+	cannotWait := mv.isForced || mv.isUrgent || mv.hasCrashed || m.uplinks.IsCutOff(g) || g.Space.PoolToLeave() != ""
+	return cannotWait && !g.Ledger().MayHaveUnnoticedEdit()
 }
 
 // awaitVerification verifies the replica of a running guest. It first waits for a resync or a verification that is under way.

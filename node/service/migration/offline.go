@@ -22,7 +22,9 @@ func (j *migrationJob) CopyDisks(ctx context.Context, progress func(migrate.Disk
 	if err := j.guest.RefuseIf(ctx, "copy", guest.DamagedImage); err != nil {
 		return err
 	}
-	err := j.guest.Primary.ResyncStoppedGuest(ctx, func(now mirror.State) {
+
+	mustVerify := !j.maySkipVerification(j.guest, move{isForced: j.options.Force, isUrgent: j.isUrgent})
+	err := j.guest.Primary.ResyncAndVerifyStoppedGuest(ctx, mustVerify, func(now mirror.State) {
 		fraction := 1.0
 		if now.Total > now.SkippedHoleBytes {
 			fraction = 1 - float64(now.Dirty)/float64(now.Total-now.SkippedHoleBytes)
