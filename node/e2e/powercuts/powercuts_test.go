@@ -156,6 +156,8 @@ func cutApart(s *site, n int) (string, []*lab.Host) {
 // cutMigration spreads five cuts over the time that a migration takes. It learns that time from the
 // migrations that end before their cut, as the first one does.
 func cutMigration(s *site, n int) (string, []*lab.Host) {
+	s.vmctl("vm", "verify", lab.GuestName) // after the last cut, the migration would begin with this, and the cut would hit it
+
 	fifth := (uint64(n+n/5) + *seed + 4) % 5
 	share := 1 - (float64(fifth)+s.random.Float64())/5
 	for {
