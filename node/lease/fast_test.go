@@ -117,7 +117,13 @@ func TestRequestToOpenTheGateSurvivesAReload(t *testing.T) {
 	defer db.Close()
 	var answers []ha.OutputMayOpen
 	d := NewDriver(db, boottime.Boot{}, slog.New(slog.DiscardHandler), nil)
-	d.handlers = Handlers{Guests: gateRecorder{answers: &answers}, Send: func(_, _ ha.NodeID, _ ha.Message) {}, OnNotice: func(ha.Action) {}}
+	var lastSeq uint64 // only the answer to a heartbeat grants a lease
+	send := func(_, _ ha.NodeID, m ha.Message) {
+		if beat, ok := m.(ha.Heartbeat); ok {
+			lastSeq = beat.Seq
+		}
+	}
+	d.handlers = Handlers{Guests: gateRecorder{answers: &answers}, Send: send, OnNotice: func(ha.Action) {}}
 	load := func(count uint64) {
 		if _, err := d.Load("a", count, true); err != nil {
 			t.Fatal(err)
@@ -139,7 +145,7 @@ func TestRequestToOpenTheGateSurvivesAReload(t *testing.T) {
 	}
 	current, _ := d.engine.Current("web")
 	grant := ha.LeaseRenewalResult{Guest: id, Epoch: 1, Rev: current.Record.Rev, OK: true}
-	d.step(input{"b", ha.Received{Message: ha.Ack{From: "w", FromBoot: 1, Boot: 2, Grants: []ha.LeaseRenewalResult{grant}}}})
+	d.step(input{"b", ha.Received{Message: ha.Ack{From: "w", FromBoot: 1, Boot: 2, Seq: lastSeq, Grants: []ha.LeaseRenewalResult{grant}}}})
 	if want := []ha.OutputMayOpen{{Guest: "web", Epoch: 1, Request: 7}}; !slices.Equal(answers, want) {
 		t.Errorf("the answers are %+v, want %+v", answers, want)
 	}
