@@ -49,17 +49,17 @@ func (s *Service) checkSharedPoolAddable(ctx context.Context, options api.PoolOp
 
 // errNoCephUser refuses to give QEMU the key of client.admin unasked.
 func (s *Service) errNoCephUser(operation, poolName string, ceph disk.RBDPool, isDefault bool) error {
-	flags := "--shared"
+	command := fmt.Sprintf("vmctl pool add %s rbd:vmctl@%s --shared", poolName, ceph.Name)
 	if s.pools.IsShared(poolName) {
-		flags += " --replace"
+		command += " --replace"
 	}
 	if isDefault {
-		flags += " --default"
+		command += " --default"
 	}
 
 	return api.Errorf(api.Unsafe, "%s: rbd:%s names no Ceph user, so QEMU would get the key of client.admin", operation, ceph.Name).
 		WithHint("On each host, run `ceph auth get-or-create client.vmctl mon 'profile rbd' osd 'profile rbd pool=%[1]s' -o /etc/ceph/ceph.client.vmctl.keyring`, "+
-			"and `vmctl pool add %[2]s rbd:vmctl@%[1]s %[3]s`. rbd:admin@%[1]s accepts the risk.", ceph.Name, poolName, flags)
+			"and `%[2]s`. rbd:admin@%[1]s accepts the risk.", ceph.Name, command)
 }
 
 // WithVolume returns a new disk with its volume, if the disk is to be created in a shared pool.
