@@ -18,7 +18,7 @@ func TestScheduleFollowsTheHostsZone(t *testing.T) {
 	midnight := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).Local()
 	t.Log("the process has the zone", midnight.Format("MST")) // package time reads TZ now, and never again
 	link := filepath.Join(t.TempDir(), "localtime")
-	t.Setenv("TZ", link)
+	t.Setenv("TZ", ":"+link) // the C library allows the colon
 
 	for zone, want := range map[string]time.Duration{"Asia/Tokyo": 17 * time.Hour, "Europe/Berlin": time.Hour} {
 		_ = os.Remove(link)

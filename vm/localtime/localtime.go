@@ -3,6 +3,7 @@ package localtime
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 )
 
@@ -12,6 +13,7 @@ func Zone() *time.Location {
 	if !isSet {
 		path = "/etc/localtime"
 	}
+	path = strings.TrimPrefix(path, ":")
 	if !filepath.IsAbs(path) { // the name of a zone
 		return time.Local
 	}
