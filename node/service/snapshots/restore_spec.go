@@ -57,7 +57,7 @@ func stuckNICError(attempt, snapshotName string, then specs.Spec, nic int) *api.
 		attempt, snapshotName, nic, cmp.Or(n.Network, n.Bridge, n.Tap, "user networking"))
 }
 
-// withPresentWalls gives a snapshot from which a guest is cloned the networks and rules that its original has now, if that exists.
+// withPresentWalls gives a snapshot from which a guest is cloned the networks, rules and logins that its original has now, if that exists.
 func (c *Cloner) withPresentWalls(snap snapshot.Snapshot, resumes bool) (_ specs.Spec, stuck []int) {
 	original := c.Guests.Get(snap.VM)
 	if original == nil || original.IsRemoved() {
@@ -66,6 +66,7 @@ func (c *Cloner) withPresentWalls(snap snapshot.Snapshot, resumes bool) (_ specs
 
 	now := original.Spec()
 	spec, stuck := withPresentNetwork(snap.Spec, now, resumes)
+	spec.CloudInit = restoredCloudInit(spec, now)
 	return spec.WithFirewallOf(now), stuck
 }
 

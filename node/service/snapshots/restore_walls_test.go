@@ -2,6 +2,8 @@ package snapshots_test
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -77,5 +79,29 @@ func TestNewGuestCannotTakeAVirtualIP(t *testing.T) {
 			}
 		}
 		clitest.MustRun(s.A, "vmctl vm create db --memory 64M --protection none --nic bridge=br0,vlan=20 --ip 10.0.0.80/24")
+	})
+}
+
+func TestCloneOfASnapshotHasThePresentKeys(t *testing.T) {
+	keyFile := func(letter string) string {
+		path := filepath.Join(t.TempDir(), "key.pub")
+		err := os.WriteFile(path, []byte("ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAI"+strings.Repeat(letter, 43)), 0o600)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	stolen, fresh := keyFile("A"), keyFile("B")
+
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		clitest.MustRun(s.A, "vmctl vm create db --memory 64M --protection none --user admin --ssh-key "+stolen)
+		clitest.MustRun(s.A, "vmctl snapshot create db first")
+		clitest.MustRun(s.A, "vmctl vm set db --ssh-key "+fresh)
+		clitest.MustRun(s.A, "vmctl snapshot clone db first copy")
+
+		keys := s.A.Guests.Get(s.A.Show("copy").UUID).Spec().CloudInit.SSHKeys
+		if len(keys) != 1 || !strings.HasSuffix(keys[0], "B") {
+			t.Errorf("the clone has the keys %q", keys)
+		}
 	})
 }
