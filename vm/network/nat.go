@@ -89,14 +89,16 @@ func CheckNATFilterSupport(cgroupDir string) error {
 		return fmt.Errorf("list the BPF programs of a control group: %w", explainDenial(err))
 	}
 
-	drops, dropsErr := ebpf.NewMap(dropsMap)
-	defer drops.Close()
-	clients, clientsErr := ebpf.NewMap(clientsMap)
-	defer clients.Close()
-	err = errors.Join(dropsErr, clientsErr)
+	drops, err := ebpf.NewMap(dropsMap)
 	if err != nil {
 		return explainDenial(err)
 	}
+	defer drops.Close()
+	clients, err := ebpf.NewMap(clientsMap)
+	if err != nil {
+		return explainDenial(err)
+	}
+	defer clients.Close()
 
 	for _, hook := range natHooks {
 		loaded, err := natWall{local: alwaysLocal, drops: drops, clients: clients}.load(hook, filterName)
