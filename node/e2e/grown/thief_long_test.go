@@ -22,6 +22,7 @@ import (
 
 	"vmctl/ha/wire"
 	agent "vmctl/node/cluster"
+	"vmctl/node/protocol"
 	"vmctl/node/records"
 	"vmctl/packaging/lab"
 	"vmctl/store"
@@ -112,7 +113,8 @@ func (c *cluster) enter(d door, clusterID string, cert tls.Certificate) (net.Con
 	_ = conn.SetDeadline(time.Now().Add(patience / 10))
 	var err error
 	if d.purpose != "" {
-		_, err = wire.ClientHandshake(wire.NewConn(conn, wire.Options{}), wire.Hello{Cluster: clusterID, Node: cert.Leaf.Subject.CommonName, Purpose: d.purpose})
+		hello := wire.Hello{Cluster: clusterID, Node: cert.Leaf.Subject.CommonName, Purpose: d.purpose, Protocol: int(protocol.Current)}
+		_, err = wire.ClientHandshake(wire.NewConn(conn, wire.Options{}), hello)
 	} else if _, err = fmt.Fprint(conn, "GET /version HTTP/1.1\r\nHost: etcd\r\n\r\n"); err == nil {
 		_, err = conn.Read(make([]byte, 1))
 	}
