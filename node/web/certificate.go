@@ -71,6 +71,25 @@ func (s *Server) currentCertificate(options api.ConsoleOptions) (*tls.Certificat
 	return s.lastReadable.Load(), err
 }
 
+// checkChain is like checkValidity, and also covers the intermediate certificates.
+func checkChain(pair *tls.Certificate) error {
+	err := checkValidity(pair.Leaf)
+	if err != nil {
+		return err
+	}
+
+	for _, der := range pair.Certificate[1:] {
+		issuer, err := x509.ParseCertificate(der)
+		if err == nil {
+			err = checkValidity(issuer)
+		}
+		if err != nil {
+			return fmt.Errorf("an intermediate in its chain: %w", err)
+		}
+	}
+	return nil
+}
+
 // checkValidity fails if a certificate is not valid now, or will soon expire. ACME clients renew with a third of the lifetime left.
 func checkValidity(leaf *x509.Certificate) error {
 	left := time.Until(leaf.NotAfter)

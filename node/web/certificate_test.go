@@ -98,6 +98,26 @@ func TestExpiringCertificateRaisesTheAlarm(t *testing.T) {
 	})
 }
 
+func TestExpiredIntermediateRaisesTheAlarm(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
+		intermediate, err := os.ReadFile(userCertificate(t).Certificate)
+		must(t, err)
+		time.Sleep(certificateLifetime + day)
+
+		options := userCertificate(t)
+		leaf, err := os.ReadFile(options.Certificate)
+		must(t, err)
+		must(t, os.WriteFile(options.Certificate, append(leaf, intermediate...), 0o600))
+
+		s, alarm := newIdleServer(t)
+		_, err = s.Enable(t.Context(), options)
+		must(t, err)
+		if got := alarm(); !strings.Contains(got, "has expired") {
+			t.Errorf("the alarm is %q", got)
+		}
+	})
+}
+
 func TestOwnCertificateIsRenewedBeforeItExpires(t *testing.T) {
 	bubbletest.Test(t, func(t *testing.T) {
 		s, alarm := newIdleServer(t)

@@ -87,7 +87,7 @@ func (s *Server) checkServedCertificate() error {
 	if err != nil {
 		return err
 	}
-	return checkValidity(pair.Leaf)
+	return checkChain(pair)
 }
 
 func (s *Server) agentClient() *api.Client { return api.NewClientWithDialer(s.Socket, s.DialSocket) }
