@@ -83,16 +83,23 @@ func withPresentSettings(then, now specs.Spec) specs.Spec {
 	return restored.WithFirewallOf(now)
 }
 
-// restoredCloudInit keeps the present settings, so that a replaced key or password does not return. Addresses belong to NICs, and
-// come from the snapshot if the guest had other NICs then.
+// restoredCloudInit keeps the present settings, so that a replaced key or password does not return. Addresses belong to the
+// networks, which stay too. Only a user's network configuration comes from the snapshot if it names other NICs now.
 func restoredCloudInit(then, now specs.Spec) *cloudinit.CloudInit {
 	if then.CloudInit == nil || now.CloudInit == nil { // the seed disk is hardware
 		return then.CloudInit
 	}
 
-	restored := now.CloudInit.Clone()
+	successors := then.NICSuccessors(now)
+	restored := now.CloudInit.ForNICs(successors).Clone()
+	for i, at := range successors {
+		if at < 0 {
+			restored = restored.WithAddressesOf(i, then.CloudInit, i)
+		}
+	}
+
 	hasSameNICs := slices.EqualFunc(then.NICs, now.NICs, func(a, b specs.NIC) bool { return strings.EqualFold(a.MAC, b.MAC) })
-	if !hasSameNICs {
+	if !hasSameNICs && now.CloudInit.NetworkConfig != "" {
 		restored.IP = then.CloudInit.IP
 		restored.Gateway = then.CloudInit.Gateway
 		restored.DNS = then.CloudInit.DNS
