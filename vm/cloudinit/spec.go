@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"crypto/rand"
 	"crypto/sha512"
+	"fmt"
+	"hash/crc32"
 	"net/netip"
 	"reflect"
 	"regexp"
@@ -64,10 +66,15 @@ func (c *CloudInit) Normalized() *CloudInit {
 // WithRevisionBumpedIfChanged returns a copy of c with the revision of previous, plus one if any
 // setting differs. The new revision makes cloud-init apply the change.
 func (c *CloudInit) WithRevisionBumpedIfChanged(previous *CloudInit) *CloudInit {
-	if c == nil || previous == nil {
-		return c
+	if c == nil {
+		return nil
 	}
 	c = c.Clone()
+	if previous == nil { // the disks may have seen revisions that the spec has forgotten
+		c.Revision = 0
+		c.Revision = int(crc32.ChecksumIEEE(fmt.Append(nil, *c))>>8) + 1
+		return c
+	}
 	if c.Revision = previous.Revision; !reflect.DeepEqual(c, previous) {
 		c.Revision++
 	}

@@ -37,6 +37,24 @@ func TestInstanceIDFollowsEveryInputOfTheSeed(t *testing.T) {
 	}
 }
 
+func TestCloudInitThatReturnsIsANewInstance(t *testing.T) {
+	without := seededSpec("")
+	without.CloudInit = nil
+
+	seen := map[int]bool{0: true, 1: true, 2: true, 3: true}
+	for _, user := range []string{"anna", "ben"} {
+		again := seededSpec("")
+		again.CloudInit = &cloudinit.CloudInit{User: user}
+		again = again.WithSeedRevisedAfter(without)
+
+		revision := again.CloudInit.Revision
+		if seen[revision] || again.WithSeedRevisedAfter(without).CloudInit.Revision != revision {
+			t.Errorf("%s gets the revision %d", user, revision)
+		}
+		seen[revision] = true
+	}
+}
+
 func TestNetworkConfigMustFitANIC(t *testing.T) {
 	for config, fits := range map[string]bool{
 		"version: 2\nethernets: {enp1s0: {dhcp4: true}}":                                      false,
