@@ -99,6 +99,10 @@ func TestRemovedLoginsAreRevoked(t *testing.T) {
 			&CloudInit{UserData: own + "ssh_authorized_keys: [" + key + ", " + other + "]\n"},
 			&CloudInit{UserData: own + "ssh_authorized_keys: [" + key + "]\n"}, map[string]string{"debian": key + "\n"}, "",
 		},
+		"a key that is commented out": {
+			&CloudInit{UserData: own + "ssh_authorized_keys:\n- " + key + "\n- " + other + "\n"},
+			&CloudInit{UserData: own + "ssh_authorized_keys:\n- " + key + "\n  # - " + other + "\n"}, map[string]string{"debian": key + "\n"}, "",
+		},
 		"a key beside another program's user": {
 			&CloudInit{UserData: compose + "ssh_authorized_keys: [" + key + ", " + other + "]\n"},
 			&CloudInit{UserData: compose + "ssh_authorized_keys: [" + key + "]\n"}, map[string]string{"debian": key + "\n"}, "",
@@ -178,8 +182,24 @@ func TestCloneDropsTheIdentityInUserData(t *testing.T) {
 			base64.StdEncoding.EncodeToString([]byte(config)) + "\n\n--b\n\n" + script + "\n--b\n\n" + config + "\n--b--\n"
 	}
 
+	typedPart := func(config string) string {
+		return "Content-Type: multipart/mixed; boundary=b\n\n--b\nContent-Type: text/cloud-config\n\n" + config + "\n--b--\n"
+	}
+	archived := func(line string) string {
+		return "#cloud-config-archive\n- content: |\n" + line + "    locale: C\n- |\n  #!/bin/sh\n  hostname: x\n"
+	}
+
 	for userData, want := range map[string]string{
 		"": "", named: unnamed, script: script, template + "hostname: base\n": template, message(named): message(unnamed),
+
+		"#cloud-config\n  hostname: base\n  locale: C\n":              "#cloud-config\nlocale: C\n",
+		"#cloud-config\n{hostname: base, locale: C}\n":                "#cloud-config\n{locale: C}\n",
+		"#cloud-config\nhostname: &h base\nfinal_message: *h\n":       "#cloud-config\nfinal_message: base\n",
+		"#cloud-config\nssh_keys:\n  a: b\n# c\n  d: e\nlocale: no\n": "#cloud-config\nlocale: no\n",
+		"#cloud-config\nlocale:    C\n":                               "#cloud-config\nlocale:    C\n",
+
+		typedPart("hostname: base\nlocale: C\n"): typedPart("locale: C\n"),
+		archived("    hostname: base\n"):         archived(""),
 	} {
 		original := &CloudInit{UserData: userData}
 		for _, clone := range []*CloudInit{original.ForClonedGuest(), original.ForCloneAt(nil, "", nil)} {

@@ -3,7 +3,7 @@ cd /var/lib/cloud/instances || exit
 [ ! -e "$INSTANCE_ID/vmctl-revoked" ] || exit 0
 
 seed() { cat "$1/user-data.txt" "$1/vendor-data.txt" "$1/cloud-config.txt" 2>/dev/null; }
-secrets() { seed "$1" | grep -oE 'AAAA[A-Za-z0-9+/]{60,}|[$][0-9a-z]+[$][A-Za-z0-9./=$]{20,}'; }
+secrets() { seed "$1" | grep -v '^[[:space:]]*#' | grep -oE 'AAAA[A-Za-z0-9+/]{60,}|[$][0-9a-z]+[$][A-Za-z0-9./=$]{20,}'; }
 accounts() {
   {
     seed "$1"
