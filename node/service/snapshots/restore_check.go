@@ -49,7 +49,7 @@ func (r *Restorer) planReversion(g *guest.Guest, snap snapshot.Snapshot, options
 		return to, stuckNICError("restore "+now.Name, snap.Name, spec, stuck[0]).
 			WithHint("Restore with --no-memory, which boots the guest on its present network, or accept the former NIC with --force.")
 	}
-	spec = withPresentSettings(spec, now)
+	spec = withPresentSettings(spec, now, resumes)
 	spec = spec.WithSeedRevisedAfter(snap.Spec) // the restored disks have seen the snapshot's seed
 
 	if resumes && !slices.Equal(spec.DeviceHardware(), snap.Spec.DeviceHardware()) {

@@ -66,12 +66,12 @@ func (c *Cloner) withPresentWalls(snap snapshot.Snapshot, resumes bool) (_ specs
 
 	now := original.Spec()
 	spec, stuck := withPresentNetwork(snap.Spec, now, resumes)
-	spec.CloudInit = restoredCloudInit(spec, now)
+	spec.CloudInit = restoredCloudInit(spec, now, resumes)
 	return spec.WithFirewallOf(now), stuck
 }
 
 // withPresentSettings keeps every setting that is no part of the hardware, including any future one.
-func withPresentSettings(then, now specs.Spec) specs.Spec {
+func withPresentSettings(then, now specs.Spec, resumes bool) specs.Spec {
 	restored := then
 	for _, key := range specs.ChangedKeys(then, now) {
 		if !records.HardwareDiffers(then, then.WithKeysOf(now, key)) {
@@ -79,13 +79,14 @@ func withPresentSettings(then, now specs.Spec) specs.Spec {
 		}
 	}
 
-	restored.CloudInit = restoredCloudInit(then, now)
+	restored.CloudInit = restoredCloudInit(then, now, resumes)
 	return restored.WithFirewallOf(now)
 }
 
 // restoredCloudInit keeps the present settings, so that a replaced key or password does not return. Addresses belong to the
-// networks, which stay too. Only a user's network configuration comes from the snapshot if it names other NICs now.
-func restoredCloudInit(then, now specs.Spec) *cloudinit.CloudInit {
+// networks, which stay too. If the guest had other NICs, they come from the snapshot when its memory uses them, or when a user's
+// network configuration names the present NICs.
+func restoredCloudInit(then, now specs.Spec, resumes bool) *cloudinit.CloudInit {
 	if then.CloudInit == nil || now.CloudInit == nil { // the seed disk is hardware
 		return then.CloudInit
 	}
@@ -99,7 +100,7 @@ func restoredCloudInit(then, now specs.Spec) *cloudinit.CloudInit {
 	}
 
 	hasSameNICs := slices.EqualFunc(then.NICs, now.NICs, func(a, b specs.NIC) bool { return strings.EqualFold(a.MAC, b.MAC) })
-	if !hasSameNICs && now.CloudInit.NetworkConfig != "" {
+	if !hasSameNICs && (resumes || now.CloudInit.NetworkConfig != "") {
 		restored.IP = then.CloudInit.IP
 		restored.Gateway = then.CloudInit.Gateway
 		restored.DNS = then.CloudInit.DNS

@@ -58,7 +58,7 @@ func TestRestoreDoesNotBringBackAReplacedKey(t *testing.T) {
 	then := specs.Spec{NICs: []specs.NIC{{MAC: "a"}}, CloudInit: &cloudinit.CloudInit{SSHKeys: []string{"stolen"}, IP: []string{"old"}, Revision: 2}}
 	for _, nics := range [][]specs.NIC{{{MAC: "a"}}, {{MAC: "b"}}, {{MAC: "a"}, {MAC: "b"}}} {
 		now := specs.Spec{NICs: nics, CloudInit: &cloudinit.CloudInit{SSHKeys: []string{"fresh"}, IP: []string{"new"}, Revision: 7}}
-		got := restoredCloudInit(then, now)
+		got := restoredCloudInit(then, now, false)
 		if got.SSHKeys[0] != "fresh" || got.IP[0] != "new" || got.Revision == then.CloudInit.Revision {
 			t.Errorf("with the NICs %v: got %+v", nics, got)
 		}
