@@ -281,7 +281,7 @@ func TestCreateWarnsIfPeerCannotRunGuest(t *testing.T) {
 	}
 	defer taken.Close()
 	for level, want := range map[string]int{"restart": 1, "none": 0} {
-		spec := fmt.Appendf(nil, "{name: %s, protection: {level: %s}, nics: [{type: user, forward: ['tcp:%v:80']}]}", level, level, taken.Addr())
+		spec := fmt.Appendf(nil, "{name: %s, protection: {level: %s}, nics: [{type: user, host_access: true, forward: ['tcp:%v:80']}]}", level, level, taken.Addr())
 		v, err := a.Create(t.Context(), spec)
 		if err != nil {
 			t.Fatal(err)
