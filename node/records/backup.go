@@ -50,6 +50,29 @@ type BackupTarget struct {
 	CA           string `msgpack:"ca,omitempty"` // certificates in PEM
 
 	Limit int64 `msgpack:"limit,omitempty"` // maximum size of all backups in bytes; 0 for no limit
+
+	Lock time.Duration `msgpack:"-"` // from the target's BackupLock
+}
+
+// BackupLock is the period of a target's object lock. It is a setting of its own, under the target's name, because a node of
+// release 0.5.0 would drop a field of the target.
+type BackupLock struct {
+	URL    string        `msgpack:"url"` // the lock is void for a later target of that name elsewhere
+	Period time.Duration `msgpack:"period"`
+}
+
+// BackupLockStatus is what the nodes have achieved for a BackupLock. They share it under the target's name.
+type BackupLockStatus struct {
+	URL string `msgpack:"url"`
+	// Until, Listed and KeepsHidden are those of a repository.LockState.
+	Until       time.Time `msgpack:"until,omitempty"`
+	Listed      time.Time `msgpack:"listed,omitempty"`
+	KeepsHidden bool      `msgpack:"keeps_hidden,omitempty"`
+	// Node has last inspected the target, and has found Damage, if any.
+	Node      string    `msgpack:"node"`
+	Inspected time.Time `msgpack:"inspected"`
+	Damage    string    `msgpack:"damage,omitempty"`
+	Expired   time.Time `msgpack:"expired,omitempty"` // when space was last freed
 }
 
 // BackupStatus is the state of one guest's backups on one backup target. Target is the target's

@@ -26,6 +26,7 @@ const (
 	KindDRSite       = "dr-site"
 	KindDRSource     = "dr-source"
 	KindDRGuest      = "dr-guest"
+	KindBackupLock   = "backup-lock"
 	KindBackupTarget = "place" // stored in Backups
 	KindBackupPlan   = "plan"  // stored in Backups
 )
@@ -35,6 +36,7 @@ func IsUserSetting(key string) bool {
 	kind, _, _ := strings.Cut(key, "/")
 	return slices.Contains([]string{
 		KindAccount, KindSSO, KindDevice, KindService, KindBalance, KindCluster, KindBackupTarget, KindBackupPlan, KindDRSite, KindDRSource, KindDRGuest,
+		KindBackupLock,
 	}, kind)
 }
 

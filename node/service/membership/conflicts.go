@@ -178,6 +178,8 @@ func describeValue(key string, value []byte) string {
 	case kind == records.KindDRSource:
 		source := decodeAs[records.DRSource](value)
 		return fmt.Sprintf("pool %s of node %s, with the limit %d and %d days", source.Pool, source.Node, source.Limit, source.KeepDays)
+	case kind == records.KindBackupLock:
+		return fmt.Sprintf("the lock of %g days", decodeAs[records.BackupLock](value).Period.Hours()/24)
 	case kind == records.KindDRGuest:
 		return fmt.Sprint("the RPO ", decodeAs[records.DRGuest](value).RPO)
 	case kind == records.KindSSO:
