@@ -160,3 +160,21 @@ func TestFormerOwnerKeepsAnUnverifiedDevice(t *testing.T) {
 		t.Errorf("%+v may be pruned", k)
 	}
 }
+
+func TestDeviceOfACrashedOwnerIsPruned(t *testing.T) {
+	s := newFormerOwner(t)
+	must(t, os.RemoveAll(s.divergedDir(3)))
+	must(t, s.test.Host.DB.Update(func(tx *store.Tx) error {
+		_, err := records.FailoverWriteLossRecords.Put(tx, statetest.ID, records.FailoverWriteLossRecord{Epoch: 3, ReplicaComplete: true})
+		return err
+	}))
+	s.guest.Ledger().MayBeEdited = true
+	s.guest.Ledger().EditFollowsCrash = true
+
+	_, err := s.prepare(t.Context(), "b", records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)})
+	must(t, err)
+	list, newer := []records.DivergedDisks{s.divergedOf(t, 3)}, []records.DivergedDisks{{Epoch: 4}, {Epoch: 5}}
+	if (DivergedDiskRetentionPolicy{KeepNewest: 2}).removable(list, newer, nil) == nil {
+		t.Errorf("%+v outlasts two further failovers", list)
+	}
+}

@@ -370,7 +370,7 @@ func (s *Secondary) clearForReplica(local records.LocalState, request records.Op
 	var err error
 	if s.guest.FailoverKeptAllWrites(local.Epoch) {
 		switch marker := filepath.Join(disks, inSyncMarker); {
-		case request.Alteration != 0 || s.missedAlteration() != 0 || s.guest.Ledger().MayHaveUnnoticedEdit():
+		case request.Alteration != 0 || s.missedAlteration() != 0 || s.guest.Ledger().MayHaveWantedEdit():
 			err = markOwnerAltered(disks)
 		case s.guest.HasNextOwnerAllWrites(local.Epoch) && len(local.UserFiles) == 0 && !s.mayHaveInternalSnapshots():
 			err = os.WriteFile(marker, []byte(supersededText), 0o600)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/packaging/lab"
+	"vmctl/vm/disk"
 )
 
 func init() {
@@ -49,6 +51,7 @@ func (s *site) checkThinPools() {
 	thin.phase("failover", thin.failOver)
 	thin.phase("reboot", thin.rebootBoth)
 	thin.phase("full pool of the owner", thin.fillOwnerPool)
+	thin.phase("merge of an LVM snapshot", thin.mergeSnapshot)
 	thin.phase("removal", thin.remove)
 }
 
@@ -200,6 +203,26 @@ func (s thinSite) rebootBoth() {
 	s.expectBoots(boots + 1)
 	s.verifyReplica()
 	s.expectThinVolume(16, s.A, s.B)
+}
+
+// mergeSnapshot rolls the owner's volume back behind vmctl's back. The verification fails if the replica has not followed.
+func (s thinSite) mergeSnapshot() {
+	s.shell("lvcreate --snapshot --name earlier %s/%s", volumeGroup(s.owner), s.volumes(s.owner, "lv_name"))
+	s.expectWritingOn(s.owner, "LVM snapshot", time.Now())
+	s.cli(s.owner, "vm kill "+lab.GuestName)
+
+	link := filepath.Join("/dev", volumeGroup(s.owner), s.volumes(s.owner, "lv_name"))
+	before := disk.ThinDeviceID(link)
+	s.await(func() error { // a volume that a resync still reads would only be merged at its next activation
+		return exec.Command("lvchange", "--activate", "n", link).Run()
+	})
+	s.shell("lvconvert --merge %s/earlier; lvchange --activate y %s", volumeGroup(s.owner), link)
+	if after := disk.ThinDeviceID(link); before == "" || after == "" || after == before {
+		s.Errorf("the merge has changed the thin device ID from %q to %q", before, after)
+	}
+
+	s.cli(s.owner, "vm start "+lab.GuestName)
+	s.verifyReplica()
 }
 
 func (s thinSite) remove() {

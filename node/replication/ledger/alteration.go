@@ -51,3 +51,11 @@ func (l *Ledger) MayHaveUnnoticedEdit() bool {
 	defer l.mu.Unlock()
 	return l.MayBeEdited
 }
+
+// MayHaveWantedEdit is MayHaveUnnoticedEdit for a former owner. If it crashed under the running guest, the guest has continued on
+// the partner, and an edit has only changed a stale copy.
+func (l *Ledger) MayHaveWantedEdit() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.MayBeEdited && !l.EditFollowsCrash
+}

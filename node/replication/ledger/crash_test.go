@@ -88,7 +88,9 @@ func (w *world) boot(h *host) {
 	h.Ledger = open(Options{
 		Dir: dir, ActivityLogFileName: "log", Guest: "g", BootID: fmt.Sprint(h.boots), GuestRanSinceReplica: h.hasRun, Log: slog.New(slog.DiscardHandler),
 		ImagePath: func(disk string) string { return filepath.Join(dir, disk) },
-		Stat:      func(string) ImageFingerprint { return ImageFingerprint{"file", int64(h.cache[modelChunks])} },
+		Stat: func(string) ImageFingerprint {
+			return ImageFingerprint{File: "file", Changed: int64(h.cache[modelChunks])}
+		},
 		Files: durable.FileSystem{BeforeChange: func(c durable.FileChange) error {
 			w.step()
 			if c.Kind == durable.Sync && filepath.Base(c.Path) == modelDisk {

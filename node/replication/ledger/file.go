@@ -49,6 +49,8 @@ type header struct {
 	Crash uint64 `msgpack:"crash,omitempty"`
 	// MayBeEdited is the result of Ledger.MayHaveUnnoticedEdit.
 	MayBeEdited bool `msgpack:"may_be_edited,omitempty"`
+	// EditFollowsCrash means that MayBeEdited dates from a crash under the running guest, which has not started here since.
+	EditFollowsCrash bool `msgpack:"edit_follows_crash,omitempty"`
 	// BeforeEdit holds the entries of the images that were modified since the last resync began.
 	BeforeEdit map[string]entry `msgpack:"before_edit,omitempty"`
 }

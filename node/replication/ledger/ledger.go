@@ -261,6 +261,7 @@ func (l *Ledger) RecordQEMUStart() error {
 	}
 	return l.update(func() bool {
 		l.State, l.Boot, l.LogID, l.exact, l.Replica = running, l.opts.BootID, "", false, l.promoted
+		l.EditFollowsCrash = false
 		return !l.promoted && l.mutant != runSealed
 	})
 }
@@ -274,6 +275,7 @@ func (l *Ledger) AdoptRunningQEMU() error {
 		}
 		l.reset(cmp.Or(l.Reason, "the guest was started without its disk ledger"))
 		l.State, l.Boot, l.Replica = running, l.opts.BootID, false
+		l.EditFollowsCrash = false
 		return true
 	})
 }

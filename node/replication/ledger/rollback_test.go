@@ -26,7 +26,7 @@ func TestRollbackAfterACrashIsAnAlteration(t *testing.T) {
 	for name, crash := range crashes {
 		for changed, isAltered := range map[int64]bool{snapshotted: true, flushed: false, written: false} {
 			owner, replica := newCopy(t), newCopy(t)
-			image := owner.withImage(ImageFingerprint{"image", snapshotted})
+			image := owner.withImage(ImageFingerprint{File: "image", Changed: snapshotted})
 			must(t, owner.RecordQEMUStart())
 			connect(t, owner, replica)
 			image.Changed = flushed
@@ -43,9 +43,77 @@ func TestRollbackAfterACrashIsAnAlteration(t *testing.T) {
 	}
 }
 
+func TestMergeOfAThinSnapshotIsAnAlteration(t *testing.T) {
+	for name, c := range map[string]struct {
+		before, after string
+		isAltered     bool
+	}{
+		"merged":                       {"1", "2", true},
+		"unchanged":                    {"1", "1", false},
+		"sealed by an earlier release": {"", "1", false},
+		"the pool does not answer":     {"1", "", false},
+	} {
+		for _, isShutDown := range []bool{true, false} {
+			owner, replica := newCopy(t), newCopy(t)
+			volume := owner.withImage(ImageFingerprint{File: "volume", Changed: deviceUnwritten, ThinID: c.before})
+			must(t, owner.RecordQEMUStart())
+			connect(t, owner, replica)
+			renew(t, owner, replica)
+			if isShutDown {
+				owner.SetAllWritesRecorded(true)
+				must(t, owner.RecordQEMUExit(true))
+			}
+
+			volume.ThinID = c.after
+			owner.reboot()
+			owner.InvalidateModifiedImages()
+			isForgotten := owner.disks["d"] == nil
+			if (owner.LastAlteration() != 0) != c.isAltered || isForgotten != c.isAltered {
+				t.Errorf("%s, shut down %t: the alteration is %d; all is compared: %t", name, isShutDown, owner.LastAlteration(), isForgotten)
+			}
+
+			volume.ThinID = "3"
+			owner.InvalidateModifiedImages()
+			if owner.LastAlteration() == 0 {
+				t.Errorf("%s, shut down %t: a later merge goes unnoticed", name, isShutDown)
+			}
+		}
+	}
+}
+
+func TestEditAfterACrashIsWantedOnceTheGuestHasStarted(t *testing.T) {
+	for _, isShutDown := range []bool{true, false} {
+		owner, replica := newCopy(t), newCopy(t)
+		owner.withImage(ImageFingerprint{File: "device", Changed: deviceUnwritten})
+		must(t, owner.RecordQEMUStart())
+		connect(t, owner, replica)
+		renew(t, owner, replica)
+		if isShutDown {
+			owner.SetAllWritesRecorded(true)
+			must(t, owner.RecordQEMUExit(true))
+		}
+
+		owner.opts.ImagePath = func(string) string { return "/dev/disk/by-id/wwn-1" }
+		for boot := range 2 {
+			owner.reboot()
+			must(t, owner.RecordQEMUExit(false))
+			if !owner.MayHaveUnnoticedEdit() || owner.MayHaveWantedEdit() != isShutDown {
+				t.Errorf("shut down %t, boot %d: an edit is possible: %t, and wanted: %t",
+					isShutDown, boot, owner.MayHaveUnnoticedEdit(), owner.MayHaveWantedEdit())
+			}
+		}
+
+		must(t, owner.RecordQEMUStart())
+		owner.reboot()
+		if !owner.MayHaveWantedEdit() {
+			t.Errorf("shut down %t: a second crash hides an edit that the guest has seen", isShutDown)
+		}
+	}
+}
+
 func TestClockThatIsSetBackIsNoRollback(t *testing.T) {
 	owner, replica := newCopy(t), newCopy(t)
-	image := owner.withImage(ImageFingerprint{"image", 200})
+	image := owner.withImage(ImageFingerprint{File: "image", Changed: 200})
 	must(t, owner.RecordQEMUStart())
 	connect(t, owner, replica)
 	must(t, owner.FlushImages())
@@ -61,7 +129,7 @@ func TestClockThatIsSetBackIsNoRollback(t *testing.T) {
 func TestUsersDeviceIsNotTrustedAfterAReboot(t *testing.T) {
 	for path, isTrusted := range map[string]bool{"/dev/disk/by-id/wwn-1": false, "/srv/disk.raw": true} {
 		owner, replica := newCopy(t), newCopy(t)
-		owner.withImage(ImageFingerprint{"device", deviceUnwritten})
+		owner.withImage(ImageFingerprint{File: "device", Changed: deviceUnwritten})
 		must(t, owner.RecordQEMUStart())
 		connect(t, owner, replica)
 		renew(t, owner, replica)

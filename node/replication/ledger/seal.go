@@ -15,6 +15,8 @@ import (
 type ImageFingerprint struct {
 	File    string `msgpack:"file"`    // see disk.FileID; empty if the file is missing
 	Changed int64  `msgpack:"changed"` // ctime in nanoseconds, which no user can set; for a device, see deviceUnwritten
+	// ThinID is the result of disk.ThinDeviceID. It is no part of File, so that an unknown one is no difference.
+	ThinID string `msgpack:"thin_id,omitempty"`
 }
 
 // deviceUnwritten is ImageFingerprint.Changed of a block device that nothing has written since it appeared,
@@ -28,13 +30,13 @@ func statSeal(path string) ImageFingerprint {
 			size, _ := disk.RawSize(path)
 			id += fmt.Sprint(" ", size)
 		}
-		return ImageFingerprint{id, deviceUnwritten - disk.SectorsChanged(path)}
+		return ImageFingerprint{File: id, Changed: deviceUnwritten - disk.SectorsChanged(path), ThinID: disk.ThinDeviceID(path)}
 	}
 	var info unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_INO|unix.STATX_CTIME, &info); err != nil {
 		return ImageFingerprint{}
 	}
-	return ImageFingerprint{cmp.Or(disk.FileID(path), fmt.Sprint(info.Ino, " 0.000000000")), info.Ctime.Sec*1e9 + int64(info.Ctime.Nsec)}
+	return ImageFingerprint{File: cmp.Or(disk.FileID(path), fmt.Sprint(info.Ino, " 0.000000000")), Changed: info.Ctime.Sec*1e9 + int64(info.Ctime.Nsec)}
 }
 
 // stat returns the combined identity and change time of all files of a disk.
@@ -43,7 +45,8 @@ func (l *Ledger) stat(disk string) ImageFingerprint {
 	data, backing := l.opts.ReferencedFiles(disk)
 	for _, path := range data {
 		other := l.opts.Stat(path)
-		seal = ImageFingerprint{seal.File + " " + other.File, max(seal.Changed, other.Changed)}
+		seal.File += " " + other.File
+		seal.Changed = max(seal.Changed, other.Changed)
 	}
 	// Backing files are compared by mtime, because their ctime also changes when another guest is
 	// granted access to them.
@@ -57,6 +60,9 @@ func (l *Ledger) stat(disk string) ImageFingerprint {
 		if e.Next != nil && e.Next.File == seal.File {
 			e.Seal, e.Next = *e.Next, nil
 		}
+	}
+	if e := l.disks[disk]; e != nil && e.Seal.File == seal.File && e.Seal.ThinID == "" {
+		e.Seal.ThinID = seal.ThinID
 	}
 	return seal
 }
@@ -105,7 +111,9 @@ func (l *Ledger) checkSeals() (tampered bool) {
 }
 
 func (l *Ledger) isModified(e *entry, now ImageFingerprint) bool {
-	return l.State == idle && now.Changed != e.Seal.Changed && now.Changed != deviceUnwritten
+	isRolledBack := now.ThinID != "" && now.ThinID != e.Seal.ThinID
+	isWritten := l.State == idle && now.Changed != e.Seal.Changed && now.Changed != deviceUnwritten
+	return isRolledBack || isWritten
 }
 
 // HasEditedImages reports whether one of the disks has changed outside of replication since the last resync began. It
@@ -186,6 +194,10 @@ func (l *Ledger) checkAfterReboot() {
 // distrustHostDevices has the user's block devices read in full by the next verification and the next snapshot. A reboot
 // resets the only counter that reveals an edit.
 func (l *Ledger) distrustHostDevices() {
+	if !l.MayBeEdited {
+		l.EditFollowsCrash = l.State == running
+	}
+
 	for name := range l.disks {
 		if !disk.IsHostDevice(l.opts.ImagePath(name)) {
 			continue
