@@ -62,7 +62,9 @@ func guestFindings(s api.Status, v api.VM) []statusFinding {
 		list = append(list, statusFinding{label: "guest", subject: v.Name, text: v.Protection.Strain})
 	}
 	for _, kept := range v.Kept {
-		list = append(list, statusFinding{label: "diverged", subject: v.Name, text: divergedDisksText(kept)})
+		if !kept.ReplicaComplete { // the others follow every power cut, and vmctl prunes them
+			list = append(list, statusFinding{label: "diverged", subject: v.Name, text: divergedDisksText(kept)})
+		}
 	}
 	return list
 }

@@ -139,8 +139,8 @@ func TestDrill(t *testing.T) {
 		t.Errorf("the drill says %q", out)
 	}
 	c.expectShopOn(c.A, time.Now())
-	if status := c.run(c.A, "status"); strings.Contains(status, "diverged") {
-		t.Errorf("the drill has lost writes: %s", status)
+	if list := c.run(c.A, "vm diverged "+c.shop.Name); !strings.Contains(list, "has no diverged disks") {
+		t.Errorf("the drill has lost writes: %s", list)
 	}
 	c.expectRefusal(c.A, "ha drill till", "--abrupt")
 	c.expectOutput(c.A, "ha drill till --abrupt --stay", "began to boot")
