@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +15,7 @@ import (
 
 	"vmctl/node/records"
 	"vmctl/node/replication/undo"
+	"vmctl/store/sparse"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
@@ -171,9 +173,48 @@ func reflinkOrCopy(ctx context.Context, base string, image *os.File, size int64,
 	}
 	defer source.Close()
 
-	err = unix.IoctlFileClone(int(image.Fd()), int(source.Fd()))
-	if err != nil {
-		return disk.CopySparse(ctx, base, image, size, progress)
+	err = cloneInSteps(ctx, source, progress, func(off, length int64) error {
+		step := unix.FileCloneRange{Src_fd: int64(source.Fd()), Src_offset: uint64(off), Src_length: uint64(length), Dest_offset: uint64(off)}
+		return unix.IoctlFileCloneRange(int(image.Fd()), &step)
+	})
+	if err == nil || ctx.Err() != nil {
+		return context.Cause(ctx)
 	}
-	return nil
+
+	err = image.Truncate(0)
+	if err != nil {
+		return err
+	}
+	return disk.CopySparse(ctx, base, image, size, progress)
+}
+
+// cloneStep bounds one reflink. The kernel keeps all writers out of the source meanwhile, be it replication or a guest that has just
+// failed over, and needs minutes for a large file with many extents.
+const cloneStep = 32 << 20
+
+// cloneInSteps calls clone for each step of source that has data.
+func cloneInSteps(ctx context.Context, source *os.File, progress func(done, total int64), clone func(off, length int64) error) error {
+	size, err := source.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
+
+	for off := int64(0); ctx.Err() == nil; off += cloneStep {
+		data, err := sparse.NextData(int(source.Fd()), off)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+
+		off = data - data%cloneStep
+		length := min(cloneStep, size-off)
+		err = clone(off, length)
+		if err != nil {
+			return err
+		}
+		progress(off+length, size)
+	}
+	return context.Cause(ctx)
 }
