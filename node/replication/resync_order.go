@@ -12,13 +12,21 @@ const (
 	yieldingRate = 256 << 10
 	// resyncActivePeriod is how long after its last batch a resync holds others back. One that has stalled thus holds nobody.
 	resyncActivePeriod = 2 * time.Second
+	// maxYieldTime is how long a resync gives way. The other one may take days, or fail again and again, and may hardly use the link.
+	maxYieldTime = 10 * time.Minute
+	// resyncEndedAfter is the pause after which a batch belongs to a new resync.
+	resyncEndedAfter = time.Minute
 )
 
 // resyncOrder gives the link to a partner to the outdated replicas of the highest priority. The zero value is ready for concurrent use.
 type resyncOrder struct {
 	mu          sync.Mutex
-	lastBatchAt map[resyncClass]time.Time
+	lastBatchAt map[resyncClass]time.Time // of the resyncs that hold others back
+	spans       map[resyncClass]resyncSpan
 }
+
+// resyncSpan is the time for which the guests of a class have been resyncing without a pause.
+type resyncSpan struct{ from, to time.Time }
 
 type resyncClass struct {
 	partner  string
@@ -38,9 +46,20 @@ func (o *resyncOrder) limitOfBatch(guest state.State, now time.Time) int64 {
 	defer o.mu.Unlock()
 	if o.lastBatchAt == nil {
 		o.lastBatchAt = map[resyncClass]time.Time{}
+		o.spans = map[resyncClass]resyncSpan{}
 	}
 	if spec.Protection.ResyncRate == 0 { // a limited resync leaves room on the link anyway
 		o.lastBatchAt[own] = now
+	}
+
+	span := o.spans[own]
+	if now.Sub(span.to) > resyncEndedAfter {
+		span.from = now
+	}
+	span.to = now
+	o.spans[own] = span
+	if now.Sub(span.from) >= maxYieldTime {
+		return 0
 	}
 
 	for other, at := range o.lastBatchAt {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"vmctl/node/records"
+	"vmctl/node/state"
 	"vmctl/node/state/statetest"
 	"vmctl/store/bubbletest"
 	"vmctl/vm/specs"
@@ -52,5 +53,29 @@ func TestResyncYieldsToAHigherPriority(t *testing.T) {
 				t.Errorf("%s: web is limited to %d bytes a second after the resync of db has ended or stalled", name, rate)
 			}
 		})
+	}
+}
+
+func TestResyncDoesNotYieldForEver(t *testing.T) {
+	outdated := func(priority int) state.State {
+		g := statetest.NewGuest(t, "a")
+		statetest.SetState(g, func(s *statetest.StateFields) {
+			s.Record.Spec.Recovery.Priority = priority
+			s.Detached = true
+		})
+		return g.State()
+	}
+	db, web := outdated(10), outdated(0)
+
+	var order resyncOrder
+	for day := range 2 {
+		began := time.Now().AddDate(0, 0, day)
+		for elapsed := time.Duration(0); elapsed < time.Hour; elapsed += 4 * time.Second {
+			order.limitOfBatch(db, began.Add(elapsed))
+			limit := order.limitOfBatch(web, began.Add(elapsed))
+			if (limit > 0) != (elapsed < 10*time.Minute) {
+				t.Fatalf("day %d: after %v, the limit of web is %d bytes a second", day, elapsed, limit)
+			}
+		}
 	}
 }
