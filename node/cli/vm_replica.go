@@ -89,7 +89,8 @@ func vmDivergedExport(c *cli.Context, name string) error {
 		return err
 	}
 	if !result.Exact {
-		printWarnings(c, "the images are not exact: they combine the diverged blocks with the current contents of all other blocks; check their file systems")
+		printWarnings(c, "the images are not exact: only the saved blocks have their old contents. All others are as in this node's present copy "+
+			"of the disk, or zero if it has none; check the file systems")
 	}
 	return printResult(c, result, func(w *tabwriter.Writer) {
 		for _, path := range result.Files {

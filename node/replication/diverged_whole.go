@@ -253,10 +253,38 @@ func (s *DivergedStore) discardIncompleteImage(dir, name string) error {
 	return nil
 }
 
+// rescueUnresyncedWrites precedes an operator's promotion of a replica that a resync has left as a mix of old and new data. The only
+// copy of the writes that the resync has not reached is in the images, which the guest is about to overwrite.
+func (s *Secondary) rescueUnresyncedWrites(ctx context.Context) error {
+	retained := s.guest.State().LocalState().Retained
+	if retained == nil || retained.Resynced || !s.Diverged.hasUnreplicatedWrites(retained.Epoch) {
+		return nil
+	}
+	rep, err := s.open(ctx)
+	if err != nil {
+		return err
+	}
+	content := rep.DiskConsistency()
+	if content.Consistent || content.HasPreResyncContent { // the guest continues with those writes
+		return nil
+	}
+
+	name, epoch := s.guest.Name(), retained.Epoch
+	s.warn("disks-kept", fmt.Sprintf("%s starts once its diverged disks of epoch %d are copied, because they may be the only copy of some writes; "+
+		"`vmctl vm diverged %[1]s --rm %[2]d` gives them up", name, epoch))
+	err = s.Diverged.MakeWhole(ctx, func(_, _ int64) {})
+	if err != nil {
+		return fmt.Errorf("%w; they may be the only copy of some writes: export them with `vmctl vm diverged %s --export %d --to DIR` on this node, "+
+			"remove them with --rm, and start the guest", err, name, epoch)
+	}
+	return nil
+}
+
 // promotionCopyTimeout is how long a failover waits for whole images. That suffices for a small disk, or for a reflink.
 const promotionCopyTimeout = 3 * time.Second
 
 // makeWholeBeforePromotion never prevents a promotion: the diverged blocks, which have the acknowledged writes, remain anyway.
+// An image whose copy has not ended by then is discarded.
 func (s *DivergedStore) makeWholeBeforePromotion(ctx context.Context) error {
 	if !s.needsReplica(s.guest.State()) {
 		return nil

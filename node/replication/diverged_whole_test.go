@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/ha"
 	"vmctl/node/records"
 	"vmctl/store/bubbletest"
 	"vmctl/store/needtest"
@@ -178,6 +179,37 @@ func TestFailoverDoesNotWaitForALongCopy(t *testing.T) {
 			t.Errorf("the export lacks the diverged block, or claims to be exact: %t", isExact)
 		}
 	})
+}
+
+func TestPromotionDuringTheResyncWaitsForTheOnlyCopy(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
+		s := newDivergedOwner(t, true)
+		s.Diverged.copyMu.Lock()
+		go func() {
+			time.Sleep(time.Hour)
+			s.Diverged.copyMu.Unlock()
+		}()
+
+		_, err := s.Promote(t.Context(), ha.TakeOver{Epoch: 5}, StayStopped)
+		must(t, err)
+		s.runGuestHere(t)
+		time.Sleep(2 * time.Hour)
+		s.wantExactExport(t)
+	})
+}
+
+func TestPromotionDuringTheResyncFailsWithoutTheOnlyCopy(t *testing.T) {
+	s := newDivergedOwner(t, true)
+	must(t, os.MkdirAll(filepath.Join(s.divergedDir(3), "d1"+wholeSuffix, "obstacle"), 0o700))
+	_, err := s.Promote(t.Context(), ha.TakeOver{Epoch: 5}, StayStopped)
+	if err == nil {
+		t.Fatal("the guest may overwrite the only copy")
+	}
+	s.wantExactExport(t)
+
+	must(t, s.Diverged.Remove(s.divergedOf(t, 3), "by the user"))
+	_, err = s.Promote(t.Context(), ha.TakeOver{Epoch: 5}, StayStopped)
+	must(t, err)
 }
 
 func TestOnlyLaterBlocksAreExpendable(t *testing.T) {

@@ -59,6 +59,9 @@ func (s *Secondary) Promote(ctx context.Context, failover ha.TakeOver, mode Prom
 	if err := s.checkOrSalvage(ctx); err != nil {
 		return nil, err
 	}
+	if err := s.rescueUnresyncedWrites(ctx); err != nil {
+		return nil, err
+	}
 	if err := s.Diverged.makeWholeBeforePromotion(ctx); err != nil {
 		return nil, err
 	}

@@ -47,7 +47,7 @@ export const diverged = {
   exportTitle: 'Export the diverged disks',
   directory: (/** @type {string} */ node) => `Directory on ${node}`,
   exported: (/** @type {string[]} */ files) => `Written: ${files.join(', ')}`,
-  inexact: 'The images are not exact, because some of their blocks have newer contents. Check their file systems.',
+  inexact: 'The images are not exact: the blocks that were not saved have newer contents, or zeroes. Check their file systems.',
   removeTitle: 'Remove the diverged disks',
   removeText: 'Writes that exist only on these disks are lost for good.',
 };
