@@ -34,6 +34,8 @@ type Record struct {
 	Pause    time.Duration `json:"pause,omitempty"`
 	QEMU     string        `json:"qemu"` // QEMU's version
 	Disks    []Disk        `json:"disks,omitempty"`
+	// DiskIDs tell, by name, a disk that was added to the guest from any other of that name.
+	DiskIDs map[string]string `json:"disk_ids,omitempty"`
 	// RecoveryPoint is set, together with Passing, in a snapshot for another site.
 	RecoveryPoint bool `json:"recovery_point,omitempty"`
 	// Files holds a fingerprint of each disk's file if the guest was stopped. A disk is unchanged

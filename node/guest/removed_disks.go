@@ -121,17 +121,27 @@ func (rd *RemovedDisks) KeepRemovedDisks(ctx context.Context) error {
 	return nil
 }
 
-// keepDisksNotIn keeps the files of the stopped guest's disks that a restored spec lacks. It is idempotent. Unlike any other removal,
+// keepDisksLostIn keeps the files of the disks that the stopped guest loses in a restore. It is idempotent. Unlike any other removal,
 // a committed restore cannot fail, and it forgets where those files are, so they are kept before the spec changes.
-func (rd *RemovedDisks) keepDisksNotIn(restored specs.Spec) error {
+func (rd *RemovedDisks) keepDisksLostIn(restore records.PendingRestore) error {
+	files := map[string]vm.DiskFile{}
+	for _, d := range restore.Displaced {
+		files[d.Name] = vm.DiskFile{Path: d.Path, Format: d.Format}
+	}
 	for _, d := range rd.guest.Spec().Disks {
-		file := rd.guest.DiskFile(d)
+		if !restore.Spec.HasDisk(d.Name) {
+			files[d.Name] = rd.guest.DiskFile(d)
+		}
+	}
+
+	for _, name := range slices.Sorted(maps.Keys(files)) {
+		file := files[name]
 		isMovedAlready := filepath.Dir(file.Path) == rd.guest.Layout.DisksDir() && disk.IsMissing(file.Path)
-		if restored.HasDisk(d.Name) || isMovedAlready {
+		if isMovedAlready {
 			continue
 		}
 
-		_, err := rd.KeepDiskFile(d.Name, file)
+		_, err := rd.KeepDiskFile(name, file)
 		if err != nil {
 			return err
 		}

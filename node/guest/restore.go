@@ -100,13 +100,14 @@ func (sr *SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 			return fmt.Errorf("restore %s: %w", g.Name(), err)
 		}
 	}
-	if err := sr.removedDisks.keepDisksNotIn(restore.Spec); err != nil {
+	if err := sr.removedDisks.keepDisksLostIn(restore); err != nil {
 		return fmt.Errorf("restore %s: %w", g.Name(), err)
 	}
 	var replaced []string
 	err := g.UpdateRecord(func(r *records.Guest) {
 		before, pending := r.Spec, r.Pending
 		r.Spec, r.Paused, r.Snapshots = records.WithSettingsOf(restore.Spec, r.Spec), nil, restore.From
+		r.DiskIDs = restore.DiskIDs
 		r.RenewGenerationID()
 		if r.Pending, replaced = pending.After(before, r.Spec); len(r.Pending.Disks()) < len(pending.Disks()) {
 			replaced = append(replaced, "disks")

@@ -58,6 +58,10 @@ type PendingRestore struct {
 	Memory   bool            `msgpack:"memory"`
 	// Staged lists files that are renamed to their paths in Disks once the guest has stopped.
 	Staged []StagedDisk `msgpack:"staged,omitempty"`
+	// Displaced lists the files of the disks that give way to other disks of the same name, and must be kept.
+	Displaced []RelocatedDisk `msgpack:"displaced,omitempty" json:",omitempty"`
+	// DiskIDs becomes Guest.DiskIDs.
+	DiskIDs map[string]string `msgpack:"disk_ids,omitempty" json:",omitempty"`
 }
 
 // StagedDisk is a complete file that is to be renamed over a disk.
@@ -81,9 +85,8 @@ func (r PendingRestore) SwitchToRestoredDisks(local *LocalState) {
 		}
 	}
 	local.Unused = append(local.Unused[:len(local.Unused):len(local.Unused)], r.Old...)
-	// The staged files have their final names by now. A later restore may reuse their temporary
-	// names.
-	r.Staged = nil
+	// The staged and displaced files have their final names by now. A later restore may reuse their former names.
+	r.Staged, r.Displaced = nil, nil
 	if !r.Memory {
 		local.Restore = nil
 	} else if local.Restore != nil {

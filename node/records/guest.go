@@ -46,6 +46,8 @@ type Guest struct {
 	InstantRestore *InstantRestore `msgpack:"filling,omitempty"`
 	// DuePools names, by disk, the pool to which a disk moves once it is streamed. The map is replaced, never modified.
 	DuePools map[string]string `msgpack:"due_pools,omitempty" json:",omitempty"`
+	// DiskIDs tell a disk that was added from an earlier one of the same name. The map is replaced, never modified.
+	DiskIDs map[string]string `msgpack:"disk_ids,omitempty" json:",omitempty"`
 	// Placement is nil in a pair.
 	Placement *Placement `msgpack:"placement,omitempty"`
 	// Takeovers are the latest changes of owner, oldest first.
@@ -151,7 +153,7 @@ func (r Guest) NewerThan(other Guest) bool {
 // and would drop: new hardware settings, new load balancing and protection settings, the takeovers and the operations.
 func (r Guest) newerSettings() int {
 	n := protocol.CountSettings(r.Spec) + len(r.Spec.Recovery.ApartFrom) + len(r.Takeovers) + len(r.Operations) + len(r.AlteredSeats)
-	n += len(r.BootMTUs)
+	n += len(r.BootMTUs) + len(r.DiskIDs)
 	if r.Pending != nil {
 		n++
 	}

@@ -30,7 +30,7 @@ func isEmptyDisk(d specs.Disk) bool { return d.Image == "" && d.Path == "" && !d
 func storeHardware(g *state.Guest, spec specs.Spec) error {
 	return g.UpdateRecord(func(r *records.Guest) {
 		spec.Protection = r.Spec.Protection
-		r.Spec = spec
+		r.SetSpec(spec)
 		r.Pending, _ = r.Pending.After(spec, spec) // a disk that was pending exists now
 	})
 }

@@ -254,7 +254,8 @@ func (e *Editor) applySpec(ctx context.Context, g *guest.Guest, old, spec specs.
 // storeSpec stores a changed spec, and thereby commits the change.
 func storeSpec(ctx context.Context, g *guest.Guest, spec specs.Spec, pending *specs.Pending) error {
 	return service.StoreWithLevel(ctx, g, spec.Protection.Level, func(r *records.Guest) {
-		r.Spec, r.Pending, r.Operations = spec, pending, r.Operations.WithCommitted(operation.Change)
+		r.SetSpec(spec)
+		r.Pending, r.Operations = pending, r.Operations.WithCommitted(operation.Change)
 		// NeedsNoReplica tells the partner to delete its copy, so clear it when the guest gets protection.
 		r.NeedsNoReplica = r.NeedsNoReplica && spec.Protection.Level == specs.ProtectNone
 	})

@@ -193,7 +193,24 @@ func (c *Cloner) createGuest(ctx context.Context, snap storedSnapshot, name stri
 	}
 	spec.Accel = specs.AccelAuto
 	adjust(&spec)
-	return c.creator.CreateGuestFromExactSpec(ctx, spec, force, c.diskWriter(snap, spec, work, progress))
+	v, err = c.creator.CreateGuestFromExactSpec(ctx, spec, force, c.diskWriter(snap, spec, work, progress))
+	if err == nil {
+		c.adoptDiskIDs(v.UUID, snap.Record)
+	}
+	return v, err
+}
+
+// adoptDiskIDs lets a later restore recognize the disks that a new guest has got from a snapshot.
+func (c *Cloner) adoptDiskIDs(guestID string, snap snapshot.Record) {
+	g := c.Guests.Get(guestID)
+	if g == nil || len(snap.DiskIDs) == 0 {
+		return
+	}
+
+	err := g.UpdateOwnedRecord(func(r *records.Guest) { r.DiskIDs = snap.DiskIDs })
+	if err != nil {
+		g.Log.Warn("cannot store the IDs of the guest's disks", "error", err)
+	}
 }
 
 // diskWriter returns a function that writes the snapshot's disks to a new guest. The function fails
@@ -246,6 +263,7 @@ func (c *Cloner) resume(ctx context.Context, g *guest.Guest, from operation.Save
 
 func (c *Cloner) startFromMemory(ctx context.Context, g *guest.Guest, op *guest.Operation, from operation.SavedMemory) (resumed bool, err error) {
 	plan := records.PendingRestore{Snapshot: from.Key, Target: from.Target, Name: from.Name, From: from.Ancestors, Spec: g.Spec(), Memory: true}
+	plan.DiskIDs = g.State().Record().DiskIDs
 	for _, d := range plan.Spec.Disks {
 		file := g.DiskFile(d)
 		plan.Disks = append(plan.Disks, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
@@ -328,6 +346,9 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, op *guest.Creation
 		v.Warnings = append(v.Warnings, "the disks were copied before the start, because this host's QEMU can lose commits to a SATA disk that is being streamed")
 	} else {
 		v, err = c.createWithOverlays(ctx, spec, skipAdmission)
+	}
+	if err == nil {
+		c.adoptDiskIDs(v.UUID, snap.Record)
 	}
 
 	v.Warnings = append(v.Warnings, unfiltered...)

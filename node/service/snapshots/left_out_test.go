@@ -24,7 +24,7 @@ func TestFilledSpecsSetEveryField(t *testing.T) {
 }
 
 func TestEveryFieldOfAGuestIsAccountedFor(t *testing.T) {
-	keptOrReported := []string{"Spec", "Pending", "InstantRestore", "DuePools", "Operations"}
+	keptOrReported := []string{"Spec", "Pending", "InstantRestore", "DuePools", "Operations", "DiskIDs"}
 	setByTheCommand := []string{"Run", "Paused", "AfterShutdown", "HoldsAutostart"}
 	ofTheCluster := []string{
 		"RenewedGenerationID", // a recreated guest must get another

@@ -102,7 +102,7 @@ func (r *Restorer) revert(ctx context.Context, j *revertJob) error {
 		}
 	}
 
-	to, err := planDisks(g, j.snap.Snapshot, j.target.Spec)
+	to, err := planDisks(g, j.snap.Snapshot, j.target.Spec, j.leaving)
 	if err != nil {
 		return snapshotError("restore "+g.Name(), err)
 	}
@@ -163,7 +163,7 @@ func (r *Restorer) prepare(ctx context.Context, j *revertJob) (err error) {
 		}
 	}
 
-	j.reversion, err = r.planReversion(g, j.snap.Snapshot, j.options)
+	j.reversion, err = r.planReversion(ctx, g, j.snap.Snapshot, j.options)
 	if err != nil {
 		return err
 	}

@@ -27,18 +27,23 @@ func withLaterDisk(t *testing.T, hosts int, test func(*testing.T, *agenttest.Sit
 		spec.Disks = []specs.Disk{{Size: specs.MiB, Format: specs.FormatRaw}}
 		s.A.MustCreate(spec)
 		clitest.MustRun(s.A, "vmctl snapshot create db first")
-		clitest.MustRun(s.A, "vmctl vm disk add db 1M,name=ledger,format=raw")
-
-		image, err := os.OpenFile(s.A.Show("db").Disks[1].Path, os.O_WRONLY, 0)
-		s.Must(err)
-		_, err = image.Write(ledgerData)
-		s.Must(err)
-		s.Must(image.Close())
-
-		s.Must(s.A.Set("db", "protection: {level: restart}", false))
-		time.Sleep(3 * time.Second)
+		addLedger(s)
 		test(t, s)
 	})
+}
+
+// addLedger gives db the disk ledger, and then a replica.
+func addLedger(s *agenttest.Site) {
+	clitest.MustRun(s.A, "vmctl vm disk add db 1M,name=ledger,format=raw")
+
+	image, err := os.OpenFile(s.A.Show("db").Disks[1].Path, os.O_WRONLY, 0)
+	s.Must(err)
+	_, err = image.Write(ledgerData)
+	s.Must(err)
+	s.Must(image.Close())
+
+	s.Must(s.A.Set("db", "protection: {level: restart}", false))
+	time.Sleep(3 * time.Second)
 }
 
 func TestRestoreNamesAndKeepsALaterDisk(t *testing.T) {
@@ -68,18 +73,61 @@ func TestRestoreNamesAndKeepsALaterDisk(t *testing.T) {
 	})
 }
 
-func TestPartnerGetsThePreviousStateBeforeItLosesADisk(t *testing.T) {
-	for _, hosts := range []int{2, 3} {
-		withLaterDisk(t, hosts, func(t *testing.T, s *agenttest.Site) {
-			work, err := s.A.Client.RestoreSnapshot(t.Context(), "db", "first", api.RestoreOptions{}, agenttest.IgnoreProgress)
-			s.Must(err)
+// withReplacedDisk is like withLaterDisk, but the snapshot first has an earlier, empty disk named ledger.
+func withReplacedDisk(t *testing.T, hosts int, test func(*testing.T, *agenttest.Site)) {
+	agenttest.WithSite(t, hosts, func(t *testing.T, s *agenttest.Site) {
+		spec := agenttest.Spec("db", specs.ProtectNone)
+		spec.Disks = []specs.Disk{{Size: specs.MiB, Format: specs.FormatRaw}}
+		s.A.MustCreate(spec)
+		clitest.MustRun(s.A, "vmctl vm disk add db 1M,name=ledger,format=raw")
+		clitest.MustRun(s.A, "vmctl snapshot create db first")
+		clitest.MustRun(s.A, "vmctl vm disk rm db ledger --delete")
+		addLedger(s)
+		test(t, s)
+	})
+}
 
-			kept, err := s.A.Client.Snapshot(t.Context(), "db", work.Kept)
+func TestRestoreKeepsALaterDiskOfTheSameName(t *testing.T) {
+	withReplacedDisk(t, 2, func(t *testing.T, s *agenttest.Site) {
+		restore := func() string {
+			work, err := s.A.Client.RestoreSnapshot(t.Context(), "db", "first", api.RestoreOptions{DiscardCurrent: true}, agenttest.IgnoreProgress)
 			s.Must(err)
-			if len(kept.Nodes) != 2 || len(kept.Disks) != 2 {
-				t.Errorf("the previous state is on %q, with the disks %v", kept.Nodes, kept.Disks)
-			}
-		})
+			return strings.Join(work.Warnings, "\n")
+		}
+		if said := restore(); !strings.Contains(said, "disk ledger is removed") {
+			t.Errorf("the restore says %q", said)
+		}
+
+		time.Sleep(time.Minute)
+		kept, err := os.ReadFile(filepath.Join(s.A.StateDir, "removed", "db-ledger.raw"))
+		if err != nil || !bytes.HasPrefix(kept, ledgerData) {
+			t.Errorf("the later disk is not kept: %v", err)
+		}
+		restored, err := os.ReadFile(s.A.Show("db").Disks[1].Path)
+		if err != nil || bytes.HasPrefix(restored, ledgerData) {
+			t.Errorf("the earlier disk is not restored: %v", err)
+		}
+
+		if said := restore(); strings.Contains(said, "ledger") {
+			t.Errorf("the restore of the same disk says %q", said)
+		}
+	})
+}
+
+func TestPartnerGetsThePreviousStateBeforeItLosesADisk(t *testing.T) {
+	test := func(t *testing.T, s *agenttest.Site) {
+		work, err := s.A.Client.RestoreSnapshot(t.Context(), "db", "first", api.RestoreOptions{}, agenttest.IgnoreProgress)
+		s.Must(err)
+
+		kept, err := s.A.Client.Snapshot(t.Context(), "db", work.Kept)
+		s.Must(err)
+		if len(kept.Nodes) != 2 || len(kept.Disks) != 2 {
+			t.Errorf("the previous state is on %q, with the disks %v", kept.Nodes, kept.Disks)
+		}
+	}
+	for _, hosts := range []int{2, 3} {
+		withLaterDisk(t, hosts, test)
+		withReplacedDisk(t, hosts, test)
 	}
 }
 

@@ -1,6 +1,7 @@
 package snapshots
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -24,7 +25,7 @@ type reversion struct {
 
 // CheckRevert fails if a guest cannot be reverted to a snapshot in any store. Call it before copying the snapshot's data.
 func (r *Restorer) CheckRevert(ctx context.Context, g *guest.Guest, snap snapshot.Snapshot, options api.RestoreOptions) error {
-	to, err := r.planReversion(g, snap, options)
+	to, err := r.planReversion(ctx, g, snap, options)
 	if err != nil || options.Force { // the restore itself records what is forced
 		return err
 	}
@@ -34,7 +35,7 @@ func (r *Restorer) CheckRevert(ctx context.Context, g *guest.Guest, snap snapsho
 }
 
 // planReversion decides which spec the guest gets, and whether it resumes.
-func (r *Restorer) planReversion(g *guest.Guest, snap snapshot.Snapshot, options api.RestoreOptions) (to reversion, err error) {
+func (r *Restorer) planReversion(ctx context.Context, g *guest.Guest, snap snapshot.Snapshot, options api.RestoreOptions) (to reversion, err error) {
 	err = snap.CheckDisksMatchSpec()
 	if err != nil {
 		return to, err
@@ -44,7 +45,9 @@ func (r *Restorer) planReversion(g *guest.Guest, snap snapshot.Snapshot, options
 	snap = Resized(snap, options.GuestSize)
 	resumes := snap.Memory && !options.NoMemory && !now.Template
 
-	spec, stuck := withPresentNetwork(restoredSpec(now, snap.Spec), now, resumes)
+	leaving := leavingDisks(g.State().Record(), snap.Record, r.historyOf(ctx, g.ID))
+	spec := restoredSpec(withoutDisks(now, leaving), snap.Spec)
+	spec, stuck := withPresentNetwork(spec, now, resumes)
 	if len(stuck) > 0 && !options.Force {
 		return to, stuckNICError("restore "+now.Name, snap.Name, spec, stuck[0]).
 			WithHint("Restore with --no-memory, which boots the guest on its present network, or accept the former NIC with --force.")
@@ -69,14 +72,14 @@ func (r *Restorer) planReversion(g *guest.Guest, snap snapshot.Snapshot, options
 	}
 
 	snap.Spec = spec
-	return reversion{target: snap, resumes: resumes, changes: describeChanges(now, spec), leaving: leavingDisks(now, spec)}, nil
+	return reversion{target: snap, resumes: resumes, changes: describeChanges(now, spec, leaving), leaving: leaving}, nil
 }
 
 // admit checks a reversion like any other change, and that the guest can start afterwards.
 func (r *Restorer) admit(ctx context.Context, g *guest.Guest, to reversion, force bool) (warnings []string, err error) {
 	now, spec := g.Spec(), to.target.Spec
-	if len(specs.Differences(now, spec)) > 0 {
-		keys := strings.Join(specs.ChangedKeys(now, spec), ", ")
+	if len(to.leaving) > 0 || len(specs.Differences(now, spec)) > 0 {
+		keys := cmp.Or(strings.Join(specs.ChangedKeys(now, spec), ", "), "disks")
 		err = api.RequireAdmin(ctx, fmt.Sprintf("restore %s: snapshot %s would undo changes of its settings (%s)", now.Name, to.target.Name, keys))
 		if err != nil {
 			return nil, err

@@ -26,17 +26,18 @@ import (
 // file name: the restore writes a temporary file and renames it over the disk once the guest is
 // stopped.
 type diskPlan struct {
-	plan      records.PendingRestore  // only Spec, Disks, Staged and Old are set
+	plan      records.PendingRestore  // only what concerns the spec and the disks is set
 	raw       []records.RelocatedDisk // raw files that the snapshot is written to
 	converted []vm.DiskFile           // the same files after format conversion
 	retain    []string                // files supplied by the user (path=) whose old content must be preserved
 	warnings  []string
 }
 
-// planDisks decides where the disks of a snapshot are restored. restored is the spec that the guest gets.
-func planDisks(g *guest.Guest, snap snapshot.Snapshot, restored specs.Spec) (p diskPlan, err error) {
-	current := g.Spec()
-	p.plan.Spec = restored
+// planDisks decides where the disks of a snapshot are restored. restored is the spec that the guest gets, and leaving are the
+// disks that it loses.
+func planDisks(g *guest.Guest, snap snapshot.Snapshot, restored specs.Spec, leaving []specs.Disk) (p diskPlan, err error) {
+	current := withoutDisks(g.Spec(), leaving)
+	p.plan.Spec, p.plan.DiskIDs = restored, snap.DiskIDs
 	p.plan.Spec.Disks = slices.Clone(p.plan.Spec.Disks)
 	replaced := map[string]bool{}
 	for i, d := range snap.Disks {
@@ -91,13 +92,15 @@ func planDisks(g *guest.Guest, snap snapshot.Snapshot, restored specs.Spec) (p d
 		p.raw, p.converted = append(p.raw, raw), append(p.converted, written)
 		p.plan.Disks = append(p.plan.Disks, records.RelocatedDisk{Name: d.Name, Path: final.Path, Format: final.Format})
 	}
-	for _, d := range current.Disks {
-		switch path := g.DiskFile(d).Path; {
-		case replaced[path]:
-		case path == d.Path:
-			p.warnings = append(p.warnings, fmt.Sprintf("%s stays, but is no longer a disk of the guest: the snapshot was taken without it", path))
-		case restored.HasDisk(d.Name): // any other is kept like a removed disk
-			p.plan.Old = append(p.plan.Old, path)
+	for _, d := range g.Spec().Disks {
+		switch file := g.DiskFile(d); {
+		case replaced[file.Path]:
+		case file.Path == d.Path:
+			p.warnings = append(p.warnings, fmt.Sprintf("%s stays, but is no longer a disk of the guest: the snapshot was taken without it", file.Path))
+		case current.HasDisk(d.Name):
+			p.plan.Old = append(p.plan.Old, file.Path)
+		case restored.HasDisk(d.Name): // any other is kept because the spec lacks it
+			p.plan.Displaced = append(p.plan.Displaced, records.RelocatedDisk{Name: d.Name, Path: file.Path, Format: file.Format})
 		}
 	}
 	return p, nil

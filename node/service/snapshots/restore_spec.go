@@ -110,21 +110,24 @@ func restoredCloudInit(then, now specs.Spec, resumes bool) *cloudinit.CloudInit 
 }
 
 // describeChanges names each difference between a guest and what a restore makes of it.
-func describeChanges(now, restored specs.Spec) (changes []string) {
+func describeChanges(now, restored specs.Spec, leaving []specs.Disk) (changes []string) {
 	describe := func(prefix string, from, to any) {
 		for _, d := range specs.Differences(from, to) {
 			changes = append(changes, fmt.Sprintf("%s%s becomes %.80s (now %.80s)", prefix, d.Field, cmp.Or(d.To, "unset"), cmp.Or(d.From, "unset")))
 		}
 	}
 
-	for _, d := range leavingDisks(now, restored) {
+	for _, d := range leaving {
 		changes = append(changes, "disk "+d.Name+" is removed")
 	}
 	for _, d := range restored.Disks {
 		at := slices.IndexFunc(now.Disks, func(o specs.Disk) bool { return o.Name == d.Name })
-		if at < 0 {
+		switch {
+		case at < 0:
 			changes = append(changes, "disk "+d.Name+" is added")
-		} else {
+		case slices.Contains(leaving, now.Disks[at]):
+			changes = append(changes, "another disk named "+d.Name+" is added")
+		default:
 			describe("disk "+d.Name+": ", now.Disks[at], d)
 		}
 	}
@@ -148,11 +151,6 @@ func describeChanges(now, restored specs.Spec) (changes []string) {
 	restored.Disks, restored.NICs = nil, nil
 	describe("", now, restored)
 	return changes
-}
-
-// leavingDisks returns the disks that a guest loses in a restore.
-func leavingDisks(now, restored specs.Spec) []specs.Disk {
-	return slices.DeleteFunc(slices.Clone(now.Disks), func(d specs.Disk) bool { return restored.HasDisk(d.Name) })
 }
 
 // restoredSpec returns a guest's spec after a restore. The hardware comes from the snapshot, while

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 
+	"vmctl/node/records"
+	"vmctl/snapshot"
 	"vmctl/vm/cloudinit"
 	"vmctl/vm/specs"
 )
@@ -46,7 +48,7 @@ func TestRestoredNICFindsItsSuccessor(t *testing.T) {
 		t.Errorf("got %+v", got.NICs)
 	}
 
-	changes := slices.Concat(describeChanges(now, got), describeChanges(specs.Spec{}, got))
+	changes := slices.Concat(describeChanges(now, got, nil), describeChanges(specs.Spec{}, got, nil))
 	for _, change := range []string{"NIC a is added on user networking", "nic 1: mac becomes c (now x)", "NIC z is removed"} {
 		if !slices.Contains(changes, change) {
 			t.Errorf("%q is not among %q", change, changes)
@@ -61,6 +63,34 @@ func TestRestoreDoesNotBringBackAReplacedKey(t *testing.T) {
 		got := restoredCloudInit(then, now, false)
 		if got.SSHKeys[0] != "fresh" || got.IP[0] != "new" || got.Revision == then.CloudInit.Revision {
 			t.Errorf("with the NICs %v: got %+v", nics, got)
+		}
+	}
+}
+
+func TestDisksWithoutIDsAreToldApartByTheirTraces(t *testing.T) {
+	then := specs.Disk{Name: "data", Size: 2 * specs.MiB, Image: "/a"}
+	snap := snapshot.Record{ID: "first", Spec: specs.Spec{Disks: []specs.Disk{then}}}
+	history := []storedSnapshot{{Snapshot: snapshot.Snapshot{Record: snapshot.Record{ID: "diskless"}}}}
+
+	for name, test := range map[string]struct {
+		now       specs.Disk
+		id        string
+		ancestors []string
+		leaves    bool
+	}{
+		"the same":             {then, "", []string{"first", "diskless"}, false},
+		"grown":                {specs.Disk{Size: specs.GiB}, "", []string{"first"}, false},
+		"before it grew":       {specs.Disk{Size: specs.MiB}, "", []string{"earlier"}, false},
+		"added by now":         {then, "x", nil, true},
+		"shrunk":               {specs.Disk{Size: specs.MiB}, "", []string{"first"}, true},
+		"from another image":   {specs.Disk{Image: "/b"}, "", nil, true},
+		"a user's file":        {specs.Disk{Path: "/b"}, "", nil, true},
+		"absent in a snapshot": {then, "", []string{"diskless", "first"}, true},
+	} {
+		test.now.Name = "data"
+		now := records.Guest{Spec: specs.Spec{Disks: []specs.Disk{test.now}}, DiskIDs: map[string]string{"data": test.id}, Snapshots: test.ancestors}
+		if leaving := leavingDisks(now, snap, history); (len(leaving) > 0) != test.leaves {
+			t.Errorf("%s: the leaving disks are %v", name, leaving)
 		}
 	}
 }

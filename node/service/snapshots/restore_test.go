@@ -51,7 +51,7 @@ func TestConvertedUserFileStaysUserOwned(t *testing.T) {
 	var snap snapshot.Snapshot
 	snap.Spec.Disks, snap.Disks = []specs.Disk{d}, slices.Grow(snap.Disks, 1)[:1]
 	snap.Disks[0].Name = d.Name
-	to, err := planDisks(&guest.Guest{Guest: on.Guest}, snap, snap.Spec)
+	to, err := planDisks(&guest.Guest{Guest: on.Guest}, snap, snap.Spec, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -107,6 +107,22 @@ func TestOperatorCannotRestoreOtherHardware(t *testing.T) {
 	})
 	restorer := NewRestorer(newService(h), nil, new(hardware.Service), capacity.New(h.Base, nil, "", 0, nil), nil, nil)
 	_, err := restorer.RestoreSnapshot(api.WithCaller(t.Context(), api.Caller{Role: api.Operate}), "web", "large", api.RestoreOptions{}, nil)
+	if err == nil || api.AsError(err).Code != api.Forbidden {
+		t.Errorf("got %v", err)
+	}
+}
+
+// An unattended rollback has an operator's role.
+func TestOperatorCannotDisplaceADisk(t *testing.T) {
+	h := snapshotstest.NewHost(t)
+	g := h.AddGuest("web")
+	spec := g.Spec()
+	spec.Disks = []specs.Disk{{Name: "disk0"}}
+	h.Must(g.UpdateRecord(func(r *records.Guest) { r.Spec, r.DiskIDs = spec, map[string]string{"disk0": "later"} }))
+	h.Snapshot("web", "first", []byte{1}, func(r *snapshot.Record) { r.VM, r.Spec = g.ID, spec })
+
+	restorer := NewRestorer(newService(h), nil, new(hardware.Service), capacity.New(h.Base, nil, "", 0, nil), nil, nil)
+	_, err := restorer.RestoreSnapshot(api.WithCaller(t.Context(), api.Caller{Role: api.Operate}), "web", "first", api.RestoreOptions{}, nil)
 	if err == nil || api.AsError(err).Code != api.Forbidden {
 		t.Errorf("got %v", err)
 	}

@@ -217,7 +217,7 @@ func (s *Service) captureInStep(ctx context.Context, g *guest.Guest, store *snap
 	t.Record = snapshot.Record{
 		ID: rand.Text(), VM: g.ID, Name: options.Name, Node: s.Node, Description: options.Description, Before: now.Record().Snapshots,
 		Spec: spec, QEMU: s.qemuVersion, RunState: string(vm.StateStopped), Time: time.Now(), Backup: options.Backup, Passing: options.Passing,
-		LeftOut: s.settingsBesideSpec(g),
+		LeftOut: s.settingsBesideSpec(g), DiskIDs: now.Record().DiskIDs,
 	}
 	if options.isRecoveryPoint {
 		t.RecoveryPoint, t.Passing, t.Before = true, true, nil
@@ -337,7 +337,7 @@ func (s *Service) storeReplicaView(ctx context.Context, g *guest.Guest, options 
 			ID: request.ID, VM: g.ID, Name: options.Name, Node: s.Node, Description: options.Description, Before: g.State().Record().Snapshots,
 			Spec: spec, QEMU: s.qemuVersion, RunState: replicaView.RunState,
 			Time: time.Unix(0, replicaView.Time), Memory: request.Memory, Replica: true, Backup: options.Backup,
-			LeftOut: s.settingsBesideSpec(g),
+			LeftOut: s.settingsBesideSpec(g), DiskIDs: g.State().Record().DiskIDs,
 		},
 		// No extra check is needed: replicaView itself fails if it becomes invalid.
 		BootFiles: bootFiles(g.Layout, spec), CheckConsistent: func() error { return nil },
