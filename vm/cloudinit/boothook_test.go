@@ -38,15 +38,20 @@ func (g guestRoot) read(path string) string {
 func (g guestRoot) boot(instance string, c *CloudInit) {
 	g.t.Helper()
 	var parts []string
+	var usesVendorData bool
 	for _, f := range c.files(testGuest) {
 		g.write("var/lib/cloud/instances/"+instance+"/"+f.name+".txt", f.text)
 		if f.name == "vendor-data" && yaml.Unmarshal([]byte(f.text), &parts) != nil {
 			parts = []string{f.text}
 		}
+		if f.name == "user-data" {
+			g.write("var/lib/cloud/instances/"+instance+"/cloud-config.txt", cloudConfigFile(f.text))
+			usesVendorData = !strings.Contains(f.text, "enabled: false")
+		}
 	}
 
 	for _, part := range parts {
-		if !strings.HasPrefix(part, "#cloud-boothook\n") {
+		if !usesVendorData || !strings.HasPrefix(part, "#cloud-boothook\n") {
 			continue
 		}
 		script := strings.NewReplacer(" /etc/", " "+g.dir+"/etc/", " /var/", " "+g.dir+"/var/").Replace(part)
@@ -59,11 +64,29 @@ func (g guestRoot) boot(instance string, c *CloudInit) {
 	}
 }
 
+// cloudConfigFile returns user data as cloud-init stores it: in block style, and with its aliases.
+func cloudConfigFile(userData string) string {
+	if !strings.HasPrefix(userData, "#cloud-config\n") {
+		return ""
+	}
+
+	var document yaml.Node
+	_ = yaml.Unmarshal([]byte(userData), &document)
+	walkYAML(&document, func(n *yaml.Node) { n.Style, n.HeadComment, n.LineComment, n.FootComment = 0, "", "", "" })
+
+	var text strings.Builder
+	encoder := yaml.NewEncoder(&text)
+	encoder.SetIndent(2)
+	encoder.CompactSeqIndent()
+	_ = encoder.Encode(&document)
+	return "#cloud-config\n\n---\n" + text.String() + "...\n"
+}
+
 func newGuestRoot(t *testing.T) guestRoot {
 	g := guestRoot{t, t.TempDir()}
 	g.write("etc/cloud/cloud.cfg", "system_info:\n  default_user:\n    name: debian\n")
 	passwd := ""
-	for _, account := range []string{"anna", "ben", "debian", "git"} {
+	for _, account := range []string{"anna", "ben", "debian", "git", "root"} {
 		passwd += account + ":x:1:1::" + g.dir + "/home/" + account + ":/bin/sh\n"
 	}
 	g.write("etc/passwd", passwd)
@@ -81,6 +104,11 @@ func TestRemovedLoginsAreRevoked(t *testing.T) {
 	first := &CloudInit{User: "anna", SSHKeys: []string{key, other}, Password: hash}
 	own := "#cloud-config\nbootcmd: [date]\n"
 	compose := own + "write_files:\n- path: /srv/compose.yaml\n  content: |\n    services:\n      web:\n        user: www-data\n"
+	users := func(anna, git string) string {
+		return own + "users:\n- default\n- {name: anna, ssh_authorized_keys: " + anna + "}\n- {ssh_authorized_keys: " + git + ", name: git}\n"
+	}
+	list := func(keys ...string) string { return "[" + strings.Join(keys, ", ") + "]" }
+	noVendorData := own + "vendor_data: {enabled: false}\n"
 
 	for name, test := range map[string]struct {
 		before, after *CloudInit
@@ -98,6 +126,30 @@ func TestRemovedLoginsAreRevoked(t *testing.T) {
 		"a key in user data": {
 			&CloudInit{UserData: own + "ssh_authorized_keys: [" + key + ", " + other + "]\n"},
 			&CloudInit{UserData: own + "ssh_authorized_keys: [" + key + "]\n"}, map[string]string{"debian": key + "\n"}, "",
+		},
+		"a key that moves to another account": {
+			&CloudInit{UserData: users(list(key, other), list())},
+			&CloudInit{UserData: users(list(key), list(other))}, map[string]string{"anna": key + "\n"}, "",
+		},
+		"a key that moves from the default user": {
+			&CloudInit{UserData: users(list(key), list()) + "ssh_authorized_keys: " + list(other)},
+			&CloudInit{UserData: users(list(key, other), list())}, map[string]string{"debian": key + "\n"}, "",
+		},
+		"a key that moves to the default user": {
+			&CloudInit{UserData: users(list(key, other), list())},
+			&CloudInit{User: "ben", SSHKeys: []string{other}, UserData: users(list(key), list())}, map[string]string{"anna": key + "\n"}, "",
+		},
+		"keys that two accounts have shared": {
+			&CloudInit{UserData: users("&id001 "+list(other), "*id001")},
+			&CloudInit{UserData: users(list(other), list())}, map[string]string{"git": key + "\n"}, "",
+		},
+		"a key in a script": {
+			&CloudInit{UserData: "#!/bin/sh\necho " + other + " >>~debian/.ssh/authorized_keys\n"},
+			&CloudInit{UserData: own}, map[string]string{"debian": key + "\n"}, "",
+		},
+		"a key without vendor data": {
+			&CloudInit{UserData: noVendorData + "ssh_authorized_keys: " + list(key, other)},
+			&CloudInit{UserData: noVendorData + "ssh_authorized_keys: " + list(key)}, map[string]string{"debian": key + "\n"}, "",
 		},
 		"a key that is commented out": {
 			&CloudInit{UserData: own + "ssh_authorized_keys:\n- " + key + "\n- " + other + "\n"},
@@ -147,11 +199,11 @@ func TestRemovedLoginsAreRevoked(t *testing.T) {
 	}
 }
 
-func TestCloneGetsItsMachineIDBesideABootcmd(t *testing.T) {
+func TestCloneGetsItsMachineIDWhateverTheUserDataSays(t *testing.T) {
 	g := newGuestRoot(t)
 	g.write("etc/machine-id", "original\n")
 	g.write("etc/ssh/ssh_host_rsa_key", "original")
-	template := &CloudInit{UserData: "#cloud-config\nbootcmd: [date]\n"}
+	template := &CloudInit{UserData: "#cloud-config\nbootcmd: [date]\nvendor_data:\n  enabled: false\n"}
 
 	g.boot("clone", template.ForClonedGuest())
 	if g.read("etc/machine-id") != strings.ReplaceAll(testGuest.UUID, "-", "")+"\n" || g.read("etc/ssh/ssh_host_rsa_key") != "" {

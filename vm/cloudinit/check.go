@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -193,4 +194,24 @@ func checkUserData(text string) error {
 		return errors.New("after #cloud-config a mapping is expected, such as `packages: [nginx]`")
 	}
 	return nil
+}
+
+// CheckOneDocument fails if the user data has a second YAML document. It is no part of Check, because stored specs may have one.
+func (c *CloudInit) CheckOneDocument() (err error) {
+	if c == nil {
+		return nil
+	}
+
+	check := func(text string) string {
+		decoder := yaml.NewDecoder(strings.NewReader(text))
+		if decoder.Decode(new(yaml.Node)) == nil && !errors.Is(decoder.Decode(new(yaml.Node)), io.EOF) {
+			err = errors.New("it has a second YAML document, so cloud-init would ignore all of it: merge the two, and remove the `---` between them")
+		}
+		return text
+	}
+	if strings.HasPrefix(c.UserData, "#cloud-config-archive") {
+		check(c.UserData)
+	}
+	configEditor{editConfig: check, editTemplate: strings.Clone}.edit(c.UserData)
+	return err
 }

@@ -28,7 +28,8 @@ func (c *CloudInit) files(g GuestIdentity) []seedFile {
 		list = append(list, seedFile{"network-config", network})
 	}
 
-	userData, vendorData := c.UserData, c.boothook(g)
+	// The vendor data is vmctl's part of the seed, which the key vendor_data could switch off.
+	userData, vendorData := withoutKeys(c.UserData, "vendor_data"), c.boothook(g)
 	switch {
 	case userData == "":
 		userData = c.cloudConfig()

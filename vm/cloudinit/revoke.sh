@@ -3,17 +3,48 @@ cd /var/lib/cloud/instances || exit
 [ ! -e "$INSTANCE_ID/vmctl-revoked" ] || exit 0
 
 seed() { cat "$1/user-data.txt" "$1/vendor-data.txt" "$1/cloud-config.txt" 2>/dev/null; }
-secrets() { seed "$1" | grep -v '^[[:space:]]*#' | grep -oE 'AAAA[A-Za-z0-9+/]{60,}|[$][0-9a-z]+[$][A-Za-z0-9./=$]{20,}'; }
-accounts() {
+secrets() { grep -v '^[[:space:]]*#' | grep -oE 'AAAA[A-Za-z0-9+/]{60,}|[$][0-9a-z]+[$][A-Za-z0-9./=$]{20,}'; }
+names() { sed -n 's/^user:/name:/; s/^[ -]*name: *["'\'']*\([A-Za-z0-9_][A-Za-z0-9_.-]*\).*/\1/p'; }
+default_account() {
   {
-    seed "$1"
-    seed "$1" | grep -q '^user:' || grep -qsx '  user:' "$1/vendor-data.txt" || cat /etc/cloud/cloud.cfg
-    seed "$1" | grep -q '^ *disable_root: *false' && echo 'name: root'
-  } | sed -n 's/^user:/name:/; s/^[ -]*name: *["'\'']*\([A-Za-z0-9_][A-Za-z0-9_.-]*\).*/\1/p'
+    sed -n '/^user:/,/^[a-z]/p' "$1/cloud-config.txt"
+    sed -n '/^ *user:$/,/name/p' "$1/vendor-data.txt"
+    sed -n '/default_user:/,$p' /etc/cloud/cloud.cfg
+  } 2>/dev/null | names | head -n1
 }
+
+# settings prints the top-level keys and the users in cloud-config.txt that can concern an account. cloud-init writes that file
+# in one style, whatever the style of the user data. A part gets the text of those that its aliases refer to.
+settings() {
+  awk -v account="$2" -v usual="$3" '
+    function finish(anchor) {
+      for (anchor in anchors) {
+        if (anchors[anchor] == "") anchors[anchor] = part
+        else if (index(part, "*" anchor)) part = part anchors[anchor]
+      }
+      if (owner == "default") owner = usual
+      if (owner == "" || owner == account || (key == "ssh_authorized_keys:" && account == "root")) printf "%s", part
+      part = owner = ""
+    }
+    /^[^ -]/ { finish(); key = $1; if (key ~ /^(user|password|ssh_authorized_keys):/) owner = "default" }
+    key == "users:" && /^-/ { finish() }
+    key == "users:" && /^[ -] *name: / { owner = $NF; gsub(/[^A-Za-z0-9_.-]/, "", owner) }
+    $NF ~ /^&/ { anchors[substr($NF, 2)] = "" }
+    { part = part $0 "\n" }
+    END { finish() }' "$1/cloud-config.txt" 2>/dev/null
+}
+
+# logins prints each account with each of its secrets. One that only a script has can be for any account.
 logins() {
-  for account in $(accounts "$1"); do
-    secrets "$1" | sed "s/^/$account /"
+  usual=$(default_account "$1")
+  configured=$(cat "$1/cloud-config.txt" 2>/dev/null | secrets)
+  scripted=$(secrets <"$1/user-data.txt" | grep -vxF "$configured")
+  for account in $({ seed "$1" | names; echo "$usual"; echo root; } | sort -u); do
+    {
+      echo "$scripted"
+      settings "$1" "$account" "$usual"
+      [ "$account" != "$usual" ] || cat "$1/vendor-data.txt" 2>/dev/null
+    } | secrets | sed "s/^/$account /"
   done
 }
 

@@ -52,11 +52,16 @@ func (s Spec) StaticAddresses() (list []StaticAddress) {
 	return list
 }
 
-// CheckCloudInitPasses refuses a cloud-init configuration that fits no NIC, or that the NICs' options would block, unless old had that problem too.
-// It is no part of Problems, because such a guest must still be started and restored.
+// CheckCloudInitPasses refuses a cloud-init configuration that fits no NIC, that the NICs' options would block, or that
+// cloud-init would ignore, unless old had that problem too. It is no part of Problems, because such a guest must still be started and restored.
 func (s Spec) CheckCloudInitPasses(old Spec) error {
 	known := old.blockedInterfaces()
 	problems := slices.DeleteFunc(s.blockedInterfaces(), func(problem string) bool { return slices.Contains(known, problem) })
+
+	err := s.CloudInit.CheckOneDocument()
+	if err != nil && (old.CloudInit == nil || old.CloudInit.UserData != s.CloudInit.UserData) {
+		problems.Add("cloud_init user_data: %v", err)
+	}
 	return problems.Err(s.Name)
 }
 

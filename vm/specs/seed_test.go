@@ -77,3 +77,30 @@ func TestNetworkConfigMustFitANIC(t *testing.T) {
 		}
 	}
 }
+
+func TestSecondDocumentIsRefusedOnlyInNewUserData(t *testing.T) {
+	const two = "#cloud-config\nlocale: C\n---\npackages: [nginx]\n"
+	for userData, isRefused := range map[string]bool{
+		two:                               true,
+		"#cloud-config\nlocale: C\n---\n": true,
+		"#cloud-config-archive\n- a: b\n---\n- c: d\n":                             true,
+		"Content-Type: multipart/mixed; boundary=b\n\n--b\n\n" + two + "\n--b--\n": true,
+
+		"#cloud-config\n":                                  false,
+		"#cloud-config\n---\nlocale: C\n...\n":             false,
+		"#cloud-config\nfinal_message: |\n  a\n  ---\n  b": false,
+		"#!/bin/sh\ncat <<E\na\n---\nb\nE\n":               false,
+	} {
+		spec := Spec{CloudInit: &cloudinit.CloudInit{UserData: userData}}
+		other := Spec{CloudInit: &cloudinit.CloudInit{UserData: two + "#"}}
+		for _, old := range []Spec{{}, other} {
+			if err := spec.CheckCloudInitPasses(old); (err != nil) != isRefused {
+				t.Errorf("%q: got %v", userData, err)
+			}
+		}
+
+		if len(spec.CloudInit.Check(0)) > 0 || spec.CheckCloudInitPasses(spec) != nil {
+			t.Errorf("%q is refused in a stored spec", userData)
+		}
+	}
+}
