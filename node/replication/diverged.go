@@ -30,6 +30,7 @@ import (
 //   - removedSuffix marks a directory whose removal has begun.
 //   - inSyncMarker is a file that is present if the new owner had every acknowledged write. It contains supersededText if
 //     that owner has all that the disks contain, and alteredText if its images were altered afterwards.
+//   - modifiedBaseMarker is a file that is present if another program has modified the replica to which the logs apply.
 //   - relocatedInfix is part of the name of a link to a disk that is stored elsewhere.
 const (
 	divergedDirPrefix = "kept-epoch-"
@@ -38,6 +39,8 @@ const (
 	supersededText    = "superseded\n"
 	alteredText       = "altered\n"
 	relocatedInfix    = ".moved."
+
+	modifiedBaseMarker = ".modified-base"
 )
 
 // DivergedStore lists, retains, exports and removes a guest's diverged disks on this node.

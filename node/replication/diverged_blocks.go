@@ -251,6 +251,25 @@ func (s *DivergedStore) endRetention(why string) error {
 	return nil
 }
 
+// noteModifiedBase records that the logs lack what another program has overwritten in the replica.
+func (s *DivergedStore) noteModifiedBase() error {
+	retained := s.guest.State().LocalState().Retained
+	for r := retained; r != nil; r = r.Previous {
+		dir := s.divergedDir(r.Epoch)
+		logged, _ := loggedDisks(dir)
+		if len(logged) == 0 {
+			continue
+		}
+
+		err := errors.Join(os.WriteFile(filepath.Join(dir, modifiedBaseMarker), nil, 0o600), disk.SyncDirectory(dir))
+		if err != nil {
+			return fmt.Errorf("mark the diverged blocks of epoch %d as inexact: %w", r.Epoch, err)
+		}
+	}
+	s.reportRetentionEnded(retained, "an image of the replica was modified outside of vmctl")
+	return nil
+}
+
 func (s *DivergedStore) reportRetentionEnded(was *records.DivergedBlockLog, why string) {
 	if was == nil {
 		return

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
 	"vmctl/node/replication/undo"
 	"vmctl/node/state/statetest"
 	"vmctl/store"
@@ -163,5 +164,19 @@ func TestInterruptedRescueKeepsTheLogFromTheNewReplica(t *testing.T) {
 	must(t, os.Rename(s.replicaDisk("d1"), filepath.Join(s.divergedDir(3), "d1.raw")))
 	if log := s.Diverged.retention(s.local()).LogPath("d1"); log != "" {
 		t.Errorf("the new replica of d1 logs to %s", log)
+	}
+}
+
+func TestExportOnAModifiedReplicaIsInexact(t *testing.T) {
+	s := newDivergedOwner(t, true)
+	s.setDamage(checkpoint.ErrImageModified)
+	s.replicaMu.Lock()
+	_, err := s.rebuildDamaged(t.Context(), records.OpenReplicaRequest{Epoch: 4, Disks: diskSizes(8*kib, 16*kib)})
+	s.replicaMu.Unlock()
+	must(t, err)
+
+	files, exact, err := s.Diverged.Export(t.Context(), s.divergedOf(t, 3), t.TempDir(), func(_, _ int64) {})
+	if err != nil || exact || len(files) != 2 {
+		t.Errorf("the export made %v, and is exact: %v: %v", files, exact, err)
 	}
 }

@@ -39,9 +39,10 @@ func (s *DivergedStore) Export(
 		files = append(files, target(name))
 	}
 
+	isBaseIntact := disk.IsMissing(filepath.Join(diverged.Path, modifiedBaseMarker))
 	logged, err := loggedDisks(diverged.Path)
 	if err != nil || len(logged) == 0 {
-		return files, err == nil, err
+		return files, err == nil && isBaseIntact, err
 	}
 
 	chain := s.guest.State().LocalState().Retained.ChainTo(diverged.Epoch)
@@ -58,7 +59,7 @@ func (s *DivergedStore) Export(
 		}
 		files = append(files, target(name))
 	}
-	return files, exact && s.isExact(chain), nil
+	return files, exact && isBaseIntact && s.isExact(chain), nil
 }
 
 // loggedDisks returns the names of the disks that have a block log in a directory of diverged disks.

@@ -123,7 +123,10 @@ func (s *Secondary) rebuildDamaged(ctx context.Context, request records.OpenRepl
 	}
 
 	if errors.Is(s.knownDamage(), checkpoint.ErrImageModified) { // the logs continue, because most of their blocks are still right
-		s.Diverged.reportRetentionEnded(s.guest.State().LocalState().Retained, "an image of the replica was modified outside of vmctl")
+		err = s.Diverged.noteModifiedBase()
+		if err != nil {
+			return nil, err
+		}
 	}
 	return s.rebuild(ctx, request)
 }
