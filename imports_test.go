@@ -23,7 +23,7 @@ var layers = []string{
 	"node/monitor node/service/agenttest node/service/attachments node/service/backup node/service/dr " +
 		"node/service/selfcheck node/service/transfer node/service/upgrades",
 	"node/service/components node/service/snapshots",
-	"node/service/balance node/service/disks node/service/migration",
+	"node/service/balance node/service/disks node/service/migration node/service/site",
 	"node/service/guests",
 	"node/service/status",
 	"node/service/topology",

@@ -28,6 +28,7 @@ import (
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/membership"
 	"vmctl/node/service/migration"
+	"vmctl/node/service/site"
 	"vmctl/node/service/snapshots"
 	"vmctl/node/service/status"
 	"vmctl/node/service/storage"
@@ -46,6 +47,7 @@ type Node struct {
 	base   service.Base
 
 	// The components that startup, shutdown or a component built earlier needs. See wiring.go.
+	settings    *site.Settings
 	notifier    *events.Notifier
 	core        *lease.Driver
 	listener    *cluster.Listener

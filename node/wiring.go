@@ -9,7 +9,9 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"time"
 
+	"vmctl/ha/scheduler"
 	"vmctl/ha/wire"
 	"vmctl/node/api"
 	"vmctl/node/audit"
@@ -38,6 +40,7 @@ import (
 	"vmctl/node/service/membership"
 	"vmctl/node/service/migration"
 	"vmctl/node/service/selfcheck"
+	"vmctl/node/service/site"
 	"vmctl/node/service/snapshots"
 	"vmctl/node/service/status"
 	"vmctl/node/service/storage"
@@ -67,10 +70,14 @@ func (n *Node) wire(ctx context.Context) (err error) {
 	if n.base.Self, err = cluster.RecordAgentStart(n.db, n.config.Name); err != nil {
 		return err
 	}
-	if n.notifier, err = events.NewNotifier(n.config.Notify, siteDescriber{n}, n.log); err != nil {
+	n.settings, err = site.Load(n.db, n.config.Name, site.File{Notify: n.config.Notify, Thresholds: n.config.Thresholds, Labels: n.config.Labels})
+	if err != nil {
+		return err
+	}
+	if n.notifier, err = events.NewNotifier(n.settings.Notify(), siteDescriber{n}, n.log); err != nil {
 		return api.Errorf(api.Usage, "start the agent: %v", err).WithHint("See `notify` in the config file.")
 	}
-	if err := n.notifier.SetupError(); err != nil && n.config.Mistake == "" {
+	if err := n.notifier.SetupError(); err != nil && n.config.Mistake == "" && n.config.Notify != nil {
 		n.config.Mistake = configAlarmText("a notification target is unusable", err)
 	}
 	p := parts{presence: cluster.NewPresence(n.config.Name)} // dates the agent's start, so it precedes the slow probes
@@ -83,7 +90,7 @@ func (n *Node) wire(ctx context.Context) (err error) {
 	}
 	for _, step := range []func(context.Context, *parts) error{
 		n.wireEvents, n.wireCluster, n.wirePlatform, n.wireGuests, n.wireNetworks, n.wireHost,
-		n.wireMembership, n.wireCommands, n.wireBackups, n.wireOtherSites, n.wireMonitoring, n.wireUpgrades,
+		n.wireMembership, n.wireCommands, n.wireBackups, n.wireOtherSites, n.wireMonitoring, n.wireUpgrades, n.wireSite,
 	} {
 		if err := step(ctx, &p); err != nil {
 			return err
@@ -125,6 +132,7 @@ type parts struct {
 	stores        *snapshots.Stores
 	catalog       *backup.Catalog
 	repos         *backup.Repositories
+	console       *web.Server
 
 	capacity   *capacity.Service
 	storage    *storage.Service
@@ -227,9 +235,12 @@ func (n *Node) wireGuests(ctx context.Context, p *parts) error {
 	p.catalog = backup.NewCatalog(n.db, peers)
 	p.repos = backup.NewRepositories(p.catalog, p.store, peers.LinkShares(), otherSites{n}.OpenStore)
 	p.planner = guest.NewStartPlanner(config.Name, peers, n.base.Journal, n.base.Alarms)
+	maxCheckpointAge := func(name string, interval time.Duration) time.Duration {
+		return n.settings.Thresholds().MaxCheckpointAge(name, interval)
+	}
 	deps := guest.NodeDeps{
 		Name: config.Name, StateDir: config.StateDir, RuntimeDir: config.RuntimeDir, RAMDir: config.RAMDir,
-		DiskTimeout: config.DiskTimeout, RPOLimit: config.Thresholds.MaxCheckpointAge,
+		DiskTimeout: config.DiskTimeout, RPOLimit: maxCheckpointAge,
 		Host: p.host.Host, Platform: p.platform, QEMU: p.qemu, RAMBudget: p.host.budget, Pools: p.pools, Snapshots: p.store,
 		DB: n.db, Log: n.log, Journal: n.base.Journal, Alarms: n.base.Alarms,
 		Core: n.core, Peers: peers, Planner: p.planner, Agent: agentForGuests{n, ctx, p.repos}, WatchGuard: p.watchdog.WatchGuard,
@@ -278,6 +289,7 @@ func (n *Node) wireHost(_ context.Context, p *parts) error {
 	p.uplinks = uplinks.New(n.base, p.uplinkMonitor)
 	n.trail = &audit.Trail{Journal: n.base.Journal, LookupGuestSpec: n.base.Guests.LookupSpec}
 	console := n.newWebConsole(p.catalog)
+	p.console = console
 	p.self = status.NewHost(n.base, n.config.Version, n.listener, console, n.notifier, p.watchdog, n.hardware, p.storage, p.uplinks)
 
 	history := loadJobHistory(n.db, n.log)
@@ -319,7 +331,7 @@ func (n *Node) newWebConsole(catalog *backup.Catalog) *web.Server {
 	return &web.Server{
 		Authenticator: web.NewAuthenticator(n.db, peers, around, record), Options: records.NewLocalSettings[api.ConsoleOptions](n.db, "console"),
 		Listen: n.env.ConsoleSockets().Listen, Socket: n.APISocketPath(), DialSocket: n.env.UnixSockets().Dial,
-		CertificateDir: n.config.StateDir, Host: host, Links: peers.LinkShares(), BackupLocations: catalog.Locations,
+		SiteOptions: n.siteConsoles, CertificateDir: n.config.StateDir, Host: host, Links: peers.LinkShares(), BackupLocations: catalog.Locations,
 		RecordEvent: record, Audit: n.trail, OnStatusChange: peers.TriggerSync, Alarm: n.alarm("console"), Log: n.log,
 	}
 }
@@ -449,7 +461,8 @@ func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 	usage := status.NewUsage(n.base, p.self, p.reporter, p.viewer)
 	history := &metrics.LoadHistoryRecorder{Path: filepath.Join(n.config.StateDir, "history.db"), Source: usage, Log: n.log}
 	watcher := monitor.New(n.base, p.platform, p.host.budget, p.pools, n.status)
-	balancer := balance.New(n.base, n.db, n.ownClient(), n.config.Thresholds.BalancerThresholds(), p.capacity, p.topology, n.status)
+	thresholds := func() scheduler.LoadBalancingThresholds { return n.settings.Thresholds().BalancerThresholds() }
+	balancer := balance.New(n.base, n.db, n.ownClient(), thresholds, p.capacity, p.topology, n.status)
 
 	b := &n.backend
 	b.Usage, b.LoadHistory, b.Balancer = usage, history.History, balancer
@@ -458,7 +471,7 @@ func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 	b.Support = status.NewSupport(n.base, n.config, n.devices, p.storage, n.status, p.targets.Places, selftests)
 	n.runService(watcher.Run, selftests.Run, balancer.Run, balancer.RunLoadBalancedServices)
 	if n.env.HasHardware() {
-		n.runService(watcher.WatchHardware, func(ctx context.Context) { watcher.RecordLoad(ctx, history, n.config.Thresholds) })
+		n.runService(watcher.WatchHardware, func(ctx context.Context) { watcher.RecordLoad(ctx, history, n.settings.Thresholds) })
 	}
 	if n.config.Metrics != "" {
 		n.runService((&metrics.Server{Addr: n.config.Metrics, Source: usage.WithCachedStats(), Alarm: n.alarm("metrics"), Log: n.log}).Run)
@@ -487,7 +500,7 @@ func (n *Node) removeTemporaryFiles(p *parts) {
 
 func (n *Node) collectComponents(p *parts) components.Services {
 	return components.Services{
-		Base: n.base, DB: n.db, Core: n.core, Planner: p.planner,
+		Base: n.base, DB: n.db, Core: n.core, Planner: p.planner, Settings: n.settings,
 		Hardware: n.hardware, Capacity: p.capacity, Devices: n.devices, Storage: p.storage,
 		Membership: n.membership, Reporter: p.reporter, Tiebreaker: n.tiebreaker, Topology: p.topology,
 		Viewer: p.viewer, Status: n.status,

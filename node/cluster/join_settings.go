@@ -31,10 +31,11 @@ func (x *RecordSyncer) isJoining() (joining bool) {
 func DiscardOwnSettings(tx *store.Tx) (discarded []string, err error) {
 	rows, err := records.SharedSettings.List(tx, "")
 	for _, row := range rows {
-		if kind, _, _ := strings.Cut(row.Key, "/"); kind == records.KindDRClaim || kind == records.KindDRGuest || kind == records.KindDRDoubt {
+		kind, _, _ := strings.Cut(row.Key, "/")
+		if kind == records.KindDRClaim || kind == records.KindDRGuest || kind == records.KindDRDoubt {
 			continue // they keep this node's guests from running at two sites
 		}
-		if len(row.Value.Value) > 0 {
+		if len(row.Value.Value) > 0 && kind != records.KindHost {
 			discarded = append(discarded, row.Key)
 		}
 		err = errors.Join(err, records.SharedSettings.Delete(tx, row.Key))

@@ -39,6 +39,15 @@ func ReadNodeName(dbPath string) (name string) {
 	return name
 }
 
+// IsInCluster reports whether a database belongs to a member of a cluster.
+func IsInCluster(db *store.DB) bool {
+	err := db.View(func(tx *store.Tx) error {
+		_, err := MembershipTable.Get(tx, store.SingletonKey)
+		return err
+	})
+	return !errors.Is(err, store.ErrNotFound)
+}
+
 // RecordAgentStart durably increments this node's count of agent starts. Lease messages carry that
 // count, so that a receiver can recognize those of an earlier agent process. RecordAgentStart also
 // clears the flag that the node was shut down.

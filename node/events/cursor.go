@@ -64,8 +64,7 @@ func (j *Journal) ResumeNotifications(notifier *Notifier, alarms *Alarms) error 
 	removed := notifier.ReplayUndelivered(stored.Targets, last, alarms.notifications(), j.eventsSince)
 	j.cursors = notifier.NotificationCursors
 	for _, g := range removed {
-		j.Record(Warning, "notifications-dropped", "", fmt.Sprintf(
-			"%s was removed from the notification targets; %d events were perhaps never sent to it", g.Name, g.UndeliveredEvents))
+		j.Record(Warning, "notifications-dropped", "", g.Message())
 	}
 	return nil
 }
@@ -131,13 +130,21 @@ func (j *Journal) changedCursors() []NotificationCursor {
 const maxCursorLag = 1000
 
 // notifications returns the active alarms as notifier events, oldest first.
-func (a *Alarms) notifications() (list []Event) {
-	for _, alarm := range a.List() {
+func (a *Alarms) notifications() []Event {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.notificationsLocked()
+}
+
+func (a *Alarms) notificationsLocked() (list []Event) {
+	for _, alarm := range a.raised {
 		list = append(list, Event{
 			Kind: alarm.Kind, Severity: Alarm, VM: alarm.VM, Node: a.journal.node, Message: alarm.Text,
 			Time: alarm.Since.Time, State: AlarmOn,
 		})
 	}
-	slices.SortStableFunc(list, func(x, y Event) int { return cmp.Compare(x.Time.UnixNano(), y.Time.UnixNano()) })
+	slices.SortFunc(list, func(x, y Event) int {
+		return cmp.Or(x.Time.Compare(y.Time), cmp.Compare(x.VM, y.VM), cmp.Compare(x.Kind, y.Kind))
+	})
 	return list
 }

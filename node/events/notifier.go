@@ -31,25 +31,29 @@ type Notifier struct {
 	runID    string // makes generated IDs unique across agent runs
 	setupErr error
 	site     SiteDescriber // may be nil
+	workers  sync.WaitGroup
 
 	mu           sync.Mutex
 	idCounter    int
 	lastPosition uint64 // Event.Position of the newest event so far
 	repeats      repeatFilter
 	outage       outage
-	draining     bool // the agent is stopping, so no mail waits for further events
-	targets      []*target
-	wake         chan struct{} // capacity 1; makes Run recompute when the next suppression of repeated events ends
+	draining     bool            // the agent is stopping, so no mail waits for further events
+	targets      []*target       // replaced, never modified
+	running      context.Context // that of Run, or nil
+	wake         chan struct{}   // capacity 1; makes Run recompute when the next suppression of repeated events ends
 }
 
 type target struct {
 	sender
+	config  NotifyTarget
 	minRank int           // severityRank of the least severe event that the target receives
 	wake    chan struct{} // capacity 1
 	kind    string        // webhook, mail, exec or syslog
 	key     string        // identifies the target across restarts
 
 	// The following fields are guarded by Notifier.mu.
+	cancel        context.CancelFunc // ends the deliveries; nil before they have begun
 	queue         queue
 	startPosition uint64    // events up to this journal position were handled before this agent started
 	completed     int       // deliveries that were accepted or rejected
@@ -66,21 +70,13 @@ func NewNotifier(c NotifyConfig, site SiteDescriber, log *slog.Logger) (*Notifie
 	if err := c.Check(); err != nil {
 		return nil, err
 	}
-	senders := make([]sender, len(c))
-	var setupErrs []error
-	for i, t := range c {
-		var err error
-		if senders[i], err = t.newSender(log); err != nil {
-			setupErrs = append(setupErrs, fmt.Errorf("notify: target %d: %w", i+1, err))
-			senders[i] = lazySender{t, log}
-		}
-	}
-	n := newNotifierWithSenders(senders, log)
+
+	n := newNotifierWithSenders(nil, log)
 	n.site = site
-	n.setupErr = errors.Join(setupErrs...)
-	for i, t := range n.targets {
-		t.minRank = severityRank(c[i].Least)
-		t.kind, t.key = c.identity(i)
+	for i := range c {
+		t, err := n.newTarget(c, i)
+		n.targets = append(n.targets, t)
+		n.setupErr = errors.Join(n.setupErr, err)
 	}
 	return n, nil
 }
@@ -150,10 +146,13 @@ func signalWake(wake chan struct{}) {
 // Run delivers events until ctx is done, and returns after all its goroutines have exited. It must
 // be called only once.
 func (n *Notifier) Run(ctx context.Context) {
-	var workers sync.WaitGroup
+	n.mu.Lock()
+	n.running = ctx
 	for _, t := range n.targets {
-		workers.Go(func() { n.deliver(ctx, t) })
+		n.startWorker(t)
 	}
+	n.mu.Unlock()
+
 	for n.wait(ctx) {
 		n.mu.Lock()
 		for _, t := range n.repeats.expire(time.Now()) {
@@ -161,7 +160,12 @@ func (n *Notifier) Run(ctx context.Context) {
 		}
 		n.mu.Unlock()
 	}
-	workers.Wait()
+
+	n.mu.Lock()
+	n.running = nil
+	n.mu.Unlock()
+	n.workers.Wait()
+
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, t := range n.targets {

@@ -21,24 +21,28 @@ type NotifyConfig []NotifyTarget
 // NotifyTarget configures one notification target. Exactly one of Webhook, Mail, Exec and Syslog
 // must be set.
 type NotifyTarget struct {
-	Webhook    string `yaml:"webhook"`     // http or https URL
-	SecretFile string `yaml:"secret_file"` // holds the webhook's signing key; empty means unsigned
-	CAFile     string `yaml:"ca_file"`     // PEM certificates trusted instead of the system's CAs
+	Webhook    string `yaml:"webhook" msgpack:"webhook,omitempty"`         // http or https URL
+	SecretFile string `yaml:"secret_file" msgpack:"secret_file,omitempty"` // holds the webhook's signing key; empty means unsigned
+	CAFile     string `yaml:"ca_file" msgpack:"ca_file,omitempty"`         // PEM certificates trusted instead of the system's CAs
 
-	Mail   string `yaml:"mail"`   // recipient addresses; if set, SecretFile holds the SMTP password and CAFile the SMTP server's CA
-	From   string `yaml:"from"`   // defaults to the first recipient
-	Server string `yaml:"server"` // defaults to localhost
-	User   string `yaml:"user"`
+	Mail   string `yaml:"mail" msgpack:"mail,omitempty"`     // recipient addresses; if set, SecretFile holds the SMTP password and CAFile the SMTP server's CA
+	From   string `yaml:"from" msgpack:"from,omitempty"`     // defaults to the first recipient
+	Server string `yaml:"server" msgpack:"server,omitempty"` // defaults to localhost
+	User   string `yaml:"user" msgpack:"user,omitempty"`
 
-	Exec string `yaml:"exec"` // absolute path of a program
+	Exec string `yaml:"exec" msgpack:"exec,omitempty"` // absolute path of a program
 
-	Syslog bool `yaml:"syslog"`
+	Syslog bool `yaml:"syslog" msgpack:"syslog,omitempty"`
 
 	// Least is the minimum severity of the events that are delivered: info (the default), warning
 	// or alarm. Events that raise or clear an alarm are always delivered.
-	Least string `yaml:"least"`
+	Least string `yaml:"least" msgpack:"least,omitempty"`
 
-	Timeout time.Duration `yaml:"timeout"` // per delivery; 0 means defaultTimeout
+	Timeout time.Duration `yaml:"timeout" msgpack:"timeout,omitempty"` // per delivery; 0 means defaultTimeout
+
+	// Secret and CA are the content of SecretFile and CAFile in a target that comes from another host.
+	Secret string `yaml:"-" msgpack:"secret,omitempty"`
+	CA     string `yaml:"-" msgpack:"ca,omitempty"`
 }
 
 // Limits on the delivery timeout and on the number of targets.
@@ -116,21 +120,35 @@ func (t NotifyTarget) timeout() time.Duration {
 	return t.Timeout
 }
 
-// newTLSConfig returns a TLS configuration that trusts the certificates in the file at path, or the
-// system's CAs if path is empty.
-func newTLSConfig(path string) (*tls.Config, error) {
+// newTLSConfig returns a TLS configuration that trusts the target's CA, or else the system's CAs.
+func (t NotifyTarget) newTLSConfig() (*tls.Config, error) {
 	settings := &tls.Config{MinVersion: tls.VersionTLS12}
-	if path != "" {
-		pem, err := parse.ReadTextFile(path)
+	if t.CAFile == "" {
+		return settings, nil
+	}
+
+	pem := []byte(t.CA)
+	if t.CA == "" {
+		var err error
+		pem, err = parse.ReadTextFile(t.CAFile)
 		if err != nil {
 			return nil, fmt.Errorf("read ca_file: %w", err)
 		}
-		settings.RootCAs = x509.NewCertPool()
-		if !settings.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("read ca_file: %s has no certificate", path)
-		}
+	}
+
+	settings.RootCAs = x509.NewCertPool()
+	if !settings.RootCAs.AppendCertsFromPEM(pem) {
+		return nil, fmt.Errorf("read ca_file: %s has no certificate", t.CAFile)
 	}
 	return settings, nil
+}
+
+// secret returns the target's signing key or password, or nil.
+func (t NotifyTarget) secret() ([]byte, error) {
+	if t.Secret != "" {
+		return []byte(t.Secret), nil
+	}
+	return readSecret(t.SecretFile)
 }
 
 // readSecret reads a secret file, or returns nil if path is empty. It is called for every delivery

@@ -21,6 +21,8 @@ import (
 	"time"
 )
 
+const defaultMailServer = "smtp://localhost"
+
 // mailer is a sender that submits deliveries to an SMTP server.
 type mailer struct {
 	NotifyTarget
@@ -38,7 +40,7 @@ func parseMail(t NotifyTarget) (m *mailer, err error) {
 	if m.from, err = mail.ParseAddress(cmp.Or(t.From, m.to[0].String())); err != nil {
 		return nil, fmt.Errorf("from %q: give one address", t.From)
 	}
-	m.server, err = url.Parse(cmp.Or(t.Server, "smtp://localhost"))
+	m.server, err = url.Parse(cmp.Or(t.Server, defaultMailServer))
 	if err != nil || m.server.Scheme != "smtp" && m.server.Scheme != "smtps" || m.server.Hostname() == "" || m.server.User != nil {
 		return nil, errors.New("server: use smtp://HOST:PORT, or smtps://HOST for TLS from the first byte")
 	}
@@ -54,13 +56,13 @@ func parseMail(t NotifyTarget) (m *mailer, err error) {
 func newMailer(t NotifyTarget) (*mailer, error) {
 	m, err := parseMail(t)
 	if err == nil {
-		m.tls, err = newTLSConfig(t.CAFile)
+		m.tls, err = t.newTLSConfig()
 	}
 	if err != nil {
 		return nil, err
 	}
 	m.tls.ServerName = m.server.Hostname()
-	_, err = readSecret(t.SecretFile)
+	_, err = t.secret()
 	return m, err
 }
 
@@ -104,7 +106,7 @@ func (m *mailer) handshake(conn net.Conn) (*smtp.Client, error) {
 			return nil, fmt.Errorf("begin TLS: %w", err)
 		}
 	}
-	password, err := readSecret(m.SecretFile)
+	password, err := m.secret()
 	if err != nil || m.User == "" {
 		return c, err
 	}

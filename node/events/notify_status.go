@@ -54,9 +54,10 @@ func (n *Notifier) SendTestNotification(ctx context.Context, e Event) []TestNoti
 	n.mu.Lock()
 	d := n.delivery(e.sanitized(), 0)
 	n.mu.Unlock()
-	results := make([]TestNotificationResult, len(n.targets))
+	targets := n.currentTargets()
+	results := make([]TestNotificationResult, len(targets))
 	var tests sync.WaitGroup
-	for i, t := range n.targets {
+	for i, t := range targets {
 		tests.Go(func() {
 			began := time.Now()
 			deliver := t.send

@@ -19,10 +19,10 @@ import (
 
 // webhook is a sender that posts deliveries to a URL.
 type webhook struct {
-	url, host  string
-	secretFile string
-	timeout    time.Duration
-	client     *http.Client
+	url, host string
+	secret    func() ([]byte, error)
+	timeout   time.Duration
+	client    *http.Client
 }
 
 // maxRetryAfter caps the delay that a server may request with Retry-After.
@@ -33,11 +33,11 @@ func newWebhook(t NotifyTarget) (*webhook, error) {
 	if err != nil {
 		return nil, errors.New("webhook: not a URL")
 	}
-	settings, err := newTLSConfig(t.CAFile)
+	settings, err := t.newTLSConfig()
 	if err != nil {
 		return nil, err
 	}
-	w := &webhook{url: t.Webhook, host: target.Host, secretFile: t.SecretFile, timeout: t.timeout()}
+	w := &webhook{url: t.Webhook, host: target.Host, secret: t.secret, timeout: t.timeout()}
 	w.client = &http.Client{
 		// Use a new connection for each delivery. Deliveries are rare, and an idle connection may
 		// have died unnoticed.
@@ -45,7 +45,7 @@ func newWebhook(t NotifyTarget) (*webhook, error) {
 			ForceAttemptHTTP2: true, MaxResponseHeaderBytes: 64 << 10},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
-	_, err = readSecret(w.secretFile)
+	_, err = w.secret()
 	return w, err
 }
 
@@ -56,7 +56,7 @@ func (w *webhook) send(ctx context.Context, d NotificationPayload) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errRefused, err)
 	}
-	secret, err := readSecret(w.secretFile)
+	secret, err := w.secret()
 	if err != nil {
 		return err
 	}

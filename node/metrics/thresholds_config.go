@@ -1,8 +1,10 @@
 package metrics
 
 import (
+	"cmp"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"vmctl/ha/scheduler"
@@ -11,28 +13,28 @@ import (
 // Thresholds is the "thresholds:" section of the agent's config file. Nil fields take their
 // defaults.
 type Thresholds struct {
-	HostCPU        *float64          `yaml:"host-cpu"`        // percent of all CPUs
-	GuestMemory    *float64          `yaml:"guest-memory"`    // percent of the guest's memory
-	DiskFull       *time.Duration    `yaml:"disk-full"`       // alarm if the guests' storage is forecast to be full within this time; 0 disables
-	CheckpointAge  *time.Duration    `yaml:"checkpoint-age"`  // age of a guest's newest checkpoint on the partner; 0 disables
-	GuestCPU       *float64          `yaml:"guest-cpu"`       // percent of the guest's vCPUs
-	MemoryPressure *float64          `yaml:"memory-pressure"` // percent of time stalled on memory
-	DiskLatency    *time.Duration    `yaml:"disk-latency"`    // mean latency of a guest's disk requests; 0 disables
-	NetworkErrors  *float64          `yaml:"network-errors"`  // per minute; 0 disables
-	Temperature    *float64          `yaml:"temperature"`     // degrees Celsius; 0 disables
-	BalanceCPU     *float64          `yaml:"balance-cpu"`     // percent of host CPU above which guests should migrate
-	BalanceMemory  *float64          `yaml:"balance-memory"`
-	BalanceAfter   *time.Duration    `yaml:"balance-after"` // period over which the host's CPU load is averaged for BalanceCPU
-	Guests         []GuestThresholds `yaml:"guests"`
+	HostCPU        *float64          `yaml:"host-cpu" msgpack:"host-cpu,omitempty"`               // percent of all CPUs
+	GuestMemory    *float64          `yaml:"guest-memory" msgpack:"guest-memory,omitempty"`       // percent of the guest's memory
+	DiskFull       *time.Duration    `yaml:"disk-full" msgpack:"disk-full,omitempty"`             // alarm if the guests' storage is forecast to be full within this time; 0 disables
+	CheckpointAge  *time.Duration    `yaml:"checkpoint-age" msgpack:"checkpoint-age,omitempty"`   // age of a guest's newest checkpoint on the partner; 0 disables
+	GuestCPU       *float64          `yaml:"guest-cpu" msgpack:"guest-cpu,omitempty"`             // percent of the guest's vCPUs
+	MemoryPressure *float64          `yaml:"memory-pressure" msgpack:"memory-pressure,omitempty"` // percent of time stalled on memory
+	DiskLatency    *time.Duration    `yaml:"disk-latency" msgpack:"disk-latency,omitempty"`       // mean latency of a guest's disk requests; 0 disables
+	NetworkErrors  *float64          `yaml:"network-errors" msgpack:"network-errors,omitempty"`   // per minute; 0 disables
+	Temperature    *float64          `yaml:"temperature" msgpack:"temperature,omitempty"`         // degrees Celsius; 0 disables
+	BalanceCPU     *float64          `yaml:"balance-cpu" msgpack:"balance-cpu,omitempty"`         // percent of host CPU above which guests should migrate
+	BalanceMemory  *float64          `yaml:"balance-memory" msgpack:"balance-memory,omitempty"`
+	BalanceAfter   *time.Duration    `yaml:"balance-after" msgpack:"balance-after,omitempty"` // period over which the host's CPU load is averaged for BalanceCPU
+	Guests         []GuestThresholds `yaml:"guests" msgpack:"guests,omitempty"`
 }
 
 // GuestThresholds overrides thresholds for one guest.
 type GuestThresholds struct {
-	VM            string         `yaml:"vm"`
-	CPU           *float64       `yaml:"cpu"`
-	DiskLatency   *time.Duration `yaml:"disk-latency"`
-	Memory        *float64       `yaml:"memory"`
-	CheckpointAge *time.Duration `yaml:"checkpoint-age"`
+	VM            string         `yaml:"vm" msgpack:"vm,omitempty"`
+	CPU           *float64       `yaml:"cpu" msgpack:"cpu,omitempty"`
+	DiskLatency   *time.Duration `yaml:"disk-latency" msgpack:"disk-latency,omitempty"`
+	Memory        *float64       `yaml:"memory" msgpack:"memory,omitempty"`
+	CheckpointAge *time.Duration `yaml:"checkpoint-age" msgpack:"checkpoint-age,omitempty"`
 }
 
 // Default thresholds.
@@ -99,6 +101,30 @@ func (t Thresholds) Check() error {
 		}
 	}
 	return nil
+}
+
+// Or returns t with the values of other where t has none.
+func (t Thresholds) Or(other Thresholds) Thresholds {
+	t.HostCPU = cmp.Or(t.HostCPU, other.HostCPU)
+	t.GuestMemory = cmp.Or(t.GuestMemory, other.GuestMemory)
+	t.DiskFull = cmp.Or(t.DiskFull, other.DiskFull)
+	t.CheckpointAge = cmp.Or(t.CheckpointAge, other.CheckpointAge)
+	t.GuestCPU = cmp.Or(t.GuestCPU, other.GuestCPU)
+	t.MemoryPressure = cmp.Or(t.MemoryPressure, other.MemoryPressure)
+	t.DiskLatency = cmp.Or(t.DiskLatency, other.DiskLatency)
+	t.NetworkErrors = cmp.Or(t.NetworkErrors, other.NetworkErrors)
+	t.Temperature = cmp.Or(t.Temperature, other.Temperature)
+	t.BalanceCPU = cmp.Or(t.BalanceCPU, other.BalanceCPU)
+	t.BalanceMemory = cmp.Or(t.BalanceMemory, other.BalanceMemory)
+	t.BalanceAfter = cmp.Or(t.BalanceAfter, other.BalanceAfter)
+
+	t.Guests = slices.Clone(t.Guests)
+	for _, g := range other.Guests {
+		if t.forGuest(g.VM).VM == "" {
+			t.Guests = append(t.Guests, g)
+		}
+	}
+	return t
 }
 
 func (t Thresholds) forGuest(guest string) GuestThresholds {

@@ -42,9 +42,9 @@ func (m *Monitor) watchMemory(ctx context.Context) {
 
 // RecordLoad records the load history of hosts and guests, and raises threshold alarms, until ctx is
 // done.
-func (m *Monitor) RecordLoad(ctx context.Context, history *metrics.LoadHistoryRecorder, thresholds metrics.Thresholds) {
+func (m *Monitor) RecordLoad(ctx context.Context, history *metrics.LoadHistoryRecorder, thresholds func() metrics.Thresholds) {
 	watch := metrics.ThresholdMonitor{
-		Thresholds: thresholds, Node: m.Node,
+		Thresholds: thresholds(), Node: m.Node,
 		SetAlarm: func(kind, guest string, on bool, text string) { m.Alarms.RaiseOrClear(kind, guest, on, text) },
 		IsSpaceLow: func() bool {
 			return slices.ContainsFunc(m.Alarms.List(), func(a api.Alarm) bool { return a.Kind == alarmDiskLow })
@@ -55,5 +55,8 @@ func (m *Monitor) RecordLoad(ctx context.Context, history *metrics.LoadHistoryRe
 		m.Log.Warn("cannot read the load history; load alarms start without it", "error", err)
 	}
 	watch.RestoreState(m.Alarms.List(), past.Points)
-	history.Run(ctx, func(load api.Load) { watch.UpdateLoadAlarms(time.Now(), load) })
+	history.Run(ctx, func(load api.Load) {
+		watch.Thresholds = thresholds()
+		watch.UpdateLoadAlarms(time.Now(), load)
+	})
 }

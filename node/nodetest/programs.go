@@ -28,6 +28,7 @@ func (programs) RunAgent(ctx context.Context, env agenttest.Environment, ready f
 		Name: settings.Name, Version: settings.Version, Listen: transport.AddrList(settings.Listen),
 		StateDir: settings.StateDir, RuntimeDir: settings.RuntimeDir, RAMDir: settings.RAMDir,
 		GuestMemory: settings.GuestMemory.String(), MemoryReserve: "0", Fence: settings.Fence, Labels: settings.Labels,
+		Notify: settings.Notify, Thresholds: settings.Thresholds,
 		Accel: specs.AccelTCG, DirtyTracking: memory.TrackingByHashing, Jail: new(false),
 		Environment: environment{env}, Host: env, Log: env.Log(),
 	}

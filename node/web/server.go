@@ -21,15 +21,13 @@ import (
 	"vmctl/vm/wait"
 )
 
-const (
-	defaultListen = ":7443"
-	optionsKey    = "served"
-)
+const defaultListen = ":7443"
 
 // Server runs the web console and implements api.AccessManager.
 type Server struct {
 	*Authenticator
 	Options         records.Settings[api.ConsoleOptions]
+	SiteOptions     func() []api.ConsoleOptions // those of the other hosts; may be nil
 	Listen          func(addr string) (net.Listener, error)
 	Socket          string // path of the agent's API socket
 	DialSocket      func(ctx context.Context, path string) (net.Conn, error)
@@ -59,10 +57,7 @@ type Server struct {
 func (s *Server) Run(ctx context.Context) {
 	for ; ctx.Err() == nil; wait.Sleep(ctx, 5*time.Second) {
 		s.mu.Lock()
-		all, err := s.Options.All()
-		if options, enabled := all[optionsKey]; enabled && s.stop == nil {
-			err = s.serve(options)
-		}
+		err := s.serveAsWanted()
 		s.refreshStatus()
 		if err != nil {
 			s.Alarm(true, fmt.Sprint("the web console is not served: ", err))
@@ -75,6 +70,23 @@ func (s *Server) Run(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.stopServing()
+}
+
+// serveAsWanted must be called with s.mu held.
+func (s *Server) serveAsWanted() error {
+	options, isEnabled, err := s.wantedOptions()
+	if err != nil || (s.stop != nil && isEnabled && options == s.served) {
+		return err
+	}
+
+	if s.stop != nil && !isEnabled {
+		s.EndAllSessions()
+	}
+	s.stopServing()
+	if !isEnabled {
+		return nil
+	}
+	return s.serve(options)
 }
 
 // checkServedCertificate must be called with s.mu held.
@@ -131,11 +143,11 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer s.refreshStatus()
-	all, err := s.Options.All()
-	if err != nil {
-		return link, err
+	previous, enabled, err := s.wantedOptions()
+	own, ownErr := s.OwnOptions()
+	if err != nil || ownErr != nil {
+		return link, cmp.Or(err, ownErr)
 	}
-	previous, enabled := all[optionsKey]
 	options.Listen = cmp.Or(options.Listen, previous.Listen, defaultListen)
 	namesCertificate := options.Certificate+options.Key != ""
 	if !namesCertificate {
@@ -164,6 +176,11 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 			return link, api.Errorf(api.Conflict, "enable the console: %v", err).WithHint("Choose another address with --listen.")
 		}
 		s.RecordEvent("console-changed", "the web console is served at "+options.Listen)
+	} else if own == nil { // from now on it stays, whatever the other hosts do
+		err = s.Options.Set(optionsKey, &options)
+		if err != nil {
+			return link, err
+		}
 	}
 	return api.ConsoleLink{
 		URL: s.url(certificate.Leaf) + "/#link=" + s.NewLoginLinkSecret(), Expires: api.Time{Time: time.Now().Add(LoginLinkLifetime)},
@@ -175,6 +192,9 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 func (s *Server) Disable(context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if err := s.Options.Set(disabledKey, &api.ConsoleOptions{}); err != nil {
+		return err
+	}
 	if err := s.Options.Set(optionsKey, nil); err != nil {
 		return err
 	}

@@ -255,7 +255,7 @@ func TestScripts(t *testing.T) {
 		{"postrm", "upgrade 0.2", "disks", "", ""},
 		{"postrm", "remove", "disks", "daemon-reload", ""},
 		{"postrm", "purge", "", "daemon-reload", ""},
-		{"postrm", "purge", "disks", "daemon-reload", "/var/lib/vmctl is kept"},
+		{"postrm", "purge", "disks", "daemon-reload", "/var/lib/vmctl is kept because it holds guest disks, the keys and credentials of the cluster and its backups"},
 		{"post", "1", "", "daemon-reload", ""},
 		{"post", "2", "", restart, ""},
 		{"post", "2", "broken", restart, "journalctl -u vmctl.service"},

@@ -4,7 +4,9 @@ import (
 	"context"
 	"log/slog"
 
+	"vmctl/node/events"
 	"vmctl/node/fence"
+	"vmctl/node/metrics"
 	"vmctl/node/service/components"
 	"vmctl/node/transport"
 	"vmctl/snapshot/repository"
@@ -35,6 +37,8 @@ type Settings struct {
 	GuestMemory                  specs.Size
 	Labels                       map[string]string
 	Fence                        *fence.Device
+	Notify                       events.NotifyConfig
+	Thresholds                   metrics.Thresholds
 }
 
 // WitnessEnvironment is what a witness runs with.

@@ -27,7 +27,7 @@ type Balancer struct {
 	service.Base
 	db         *store.DB
 	agent      *api.Client // a client of this node's API
-	thresholds scheduler.LoadBalancingThresholds
+	thresholds func() scheduler.LoadBalancingThresholds
 	capacity   *capacity.Service
 	topology   *topology.Service
 	status     *status.Service
@@ -36,8 +36,8 @@ type Balancer struct {
 }
 
 // New returns a Balancer.
-func New(base service.Base, db *store.DB, agent *api.Client, thresholds scheduler.LoadBalancingThresholds, capacity *capacity.Service,
-	topology *topology.Service, status *status.Service,
+func New(base service.Base, db *store.DB, agent *api.Client, thresholds func() scheduler.LoadBalancingThresholds,
+	capacity *capacity.Service, topology *topology.Service, status *status.Service,
 ) *Balancer {
 	return &Balancer{Base: base, db: db, agent: agent, thresholds: thresholds, capacity: capacity, topology: topology, status: status}
 }
@@ -180,7 +180,7 @@ func immovableReason(v api.VM, spec specs.Spec, used api.GuestUsage, capacity ad
 
 // Run migrates guests to even out the load while automatic balancing is on, until ctx is done.
 func (b *Balancer) Run(ctx context.Context) {
-	window := b.thresholds.Window
+	window := b.thresholds().Window
 	sampleTime := time.Second
 	if window < minHistoryWindow {
 		sampleTime = window

@@ -45,9 +45,9 @@ func (b *Balancer) measure(ctx context.Context, status api.Status,
 		return nil, 0, err
 	}
 	recent := slices.DeleteFunc(slices.Clone(past.Points), func(p api.LoadPoint) bool {
-		return len(p.Hosts) < len(used) || time.Since(p.Time.Time) > b.thresholds.Window
+		return len(p.Hosts) < len(used) || time.Since(p.Time.Time) > b.thresholds().Window
 	})
-	if len(recent) == 0 || b.thresholds.Window < minHistoryWindow {
+	if len(recent) == 0 || b.thresholds().Window < minHistoryWindow {
 		wait.Sleep(ctx, sampleTime)
 		later, err := b.usage(ctx)
 		if err != nil {
@@ -71,7 +71,7 @@ func (b *Balancer) measure(ctx context.Context, status api.Status,
 			busy[[2]string{g.Node, g.VM}] += g.CPU * point.Seconds
 		}
 	}
-	base, hosts, busiest := scheduler.LoadBalancingInput{Thresholds: b.thresholds}, make([]scheduler.HostLoad, len(used)), 0
+	base, hosts, busiest := scheduler.LoadBalancingInput{Thresholds: b.thresholds()}, make([]scheduler.HostLoad, len(used)), 0
 	for i, u := range used {
 		has := scheduler.CPUAndMemory{CPU: float64(max(u.Host.CPUs, 1)), Memory: float64(max(u.Host.MemoryBytes, 1))}
 		load := scheduler.CPUAndMemory{CPU: has.CPU * busy[[2]string{u.Node}] / seconds, Memory: has.Memory - float64(u.Host.AvailableBytes)}

@@ -11,6 +11,7 @@ import (
 	"vmctl/node/service/guests"
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/membership"
+	"vmctl/node/service/site"
 	"vmctl/node/service/status"
 	"vmctl/node/service/storage"
 	"vmctl/node/service/topology"
@@ -20,9 +21,10 @@ import (
 // Services holds the parts of one agent.
 type Services struct {
 	service.Base
-	DB      *store.DB
-	Core    *lease.Driver
-	Planner *guest.StartPlanner
+	DB       *store.DB
+	Core     *lease.Driver
+	Planner  *guest.StartPlanner
+	Settings *site.Settings
 
 	Hardware   *hardware.Service
 	Capacity   *capacity.Service

@@ -41,7 +41,8 @@ func (s *Service) exposures(node string) (list []api.Exposure) {
 	}
 	add("console-key", "the key of its web console, if it had one",
 		"run `vmctl remote add --replace` on each workstation, and revoke a certificate that you have supplied")
-	add("host-credentials", "any credentials for fencing devices, notification targets, Ceph and a VPN in its own files", "change them at those services")
+	add("host-credentials", "the secrets of all hosts' notification targets, and any credentials for fencing devices, Ceph and a VPN in its own files",
+		"change them at those services")
 	return list
 }
 

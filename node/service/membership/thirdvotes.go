@@ -52,6 +52,7 @@ func (t *ThirdVotes) Run(ctx context.Context) {
 	defer task.Start(ctx, t.sweepWitnesses)()
 	t.Peers.Members.AwaitRoster(ctx)
 	defer task.Start(ctx, t.sweepVoters)()
+	defer task.Start(ctx, t.watchSpareWitness)()
 	task.Every(ctx, watchInterval, func() {
 		roster := t.Peers.Members.Roster() // once, because this node may leave the cluster at any time
 		if !roster.IsActive() {

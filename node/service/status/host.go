@@ -67,7 +67,7 @@ func (h *Host) notifyTargets() []api.NotifyTarget {
 // NotifyTest sends a test event to every notification target.
 func (h *Host) NotifyTest(ctx context.Context) ([]api.NotifyTest, error) {
 	if len(h.notifier.TargetStatuses()) == 0 {
-		return nil, api.Errorf(api.Conflict, "send a test notification: the config file names no target").
+		return nil, api.Errorf(api.Conflict, "send a test notification: this host has no target").
 			WithHint("Add a webhook, a program or the system log under `notify` in the config file, then run `systemctl restart vmctl` (guests keep running).")
 	}
 	list := []api.NotifyTest{}

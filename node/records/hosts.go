@@ -1,0 +1,4 @@
+package records
+
+// KindHost is the kind of the shared records that each host writes about itself; see package node/service/site.
+const KindHost = "host"

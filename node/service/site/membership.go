@@ -1,0 +1,56 @@
+package site
+
+import (
+	"context"
+	"fmt"
+
+	"vmctl/node/api"
+)
+
+// Membership adds what the site remembers to the commands that change its members.
+type Membership struct {
+	api.ClusterManager
+	Site *Service
+}
+
+// Init publishes the founder's settings before another host can join.
+func (m Membership) Init(ctx context.Context, name string) (api.Cluster, error) {
+	view, err := m.ClusterManager.Init(ctx, name)
+	if err == nil {
+		m.Site.Refresh(ctx)
+	}
+	return view, err
+}
+
+// Join tells the new host what it lacks.
+func (m Membership) Join(ctx context.Context, addr, token string) (api.Cluster, error) {
+	view, err := m.ClusterManager.Join(ctx, addr, token)
+	if err != nil {
+		return view, err
+	}
+
+	if lacks := m.Site.Refresh(ctx); lacks != "" {
+		view.Warnings = append(view.Warnings, lacks)
+	}
+	return view, nil
+}
+
+// RemoveNode says what a replacement of a dead host needs, so that it can be prepared before it gets replicas.
+func (m Membership) RemoveNode(ctx context.Context, node string, confirmOff bool) (api.Cluster, error) {
+	view, err := m.ClusterManager.RemoveNode(ctx, node, confirmOff)
+	if err != nil || !confirmOff {
+		return view, err
+	}
+
+	_, others, _ := m.Site.settings.readHosts() // the node is removed, whatever the site remembers
+	var needs inventory
+	for _, host := range others {
+		if host.Node == node {
+			needs = append(needs, host.Inventory.without(needs)...)
+		}
+	}
+	if len(needs) > 0 {
+		view.Warnings = append(view.Warnings, fmt.Sprintf("a new host for node %s needs, before it joins: %v", node, needs))
+	}
+	return view, nil
+}

@@ -1,0 +1,66 @@
+package site
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/metrics"
+)
+
+// hostRecord is what the site remembers of one host.
+type hostRecord struct {
+	Node  string    `msgpack:"node"`
+	ID    string    `msgpack:"id"` // tells the hosts apart that have had the node's name
+	Since time.Time `msgpack:"since"`
+	// ReplacedAt is set by the next host that takes the node's name.
+	ReplacedAt time.Time `msgpack:"replaced_at,omitempty"`
+
+	Notify     events.NotifyConfig `msgpack:"notify,omitempty"` // with the content of its secret and CA files
+	Thresholds metrics.Thresholds  `msgpack:"thresholds"`
+	Console    *api.ConsoleOptions `msgpack:"console,omitempty"`
+	Inventory  inventory           `msgpack:"inventory"`
+}
+
+func (r hostRecord) key() string { return r.Node + "/" + r.ID }
+
+func (r hostRecord) isReplaced() bool { return !r.ReplacedAt.IsZero() }
+
+// sortByPrecedence puts the present hosts first, by name, and then those that are gone, the newest first.
+func sortByPrecedence(hosts []hostRecord, isGone func(hostRecord) bool) {
+	slices.SortFunc(hosts, func(a, b hostRecord) int {
+		switch {
+		case isGone(a) && isGone(b):
+			return cmp.Or(b.Since.Compare(a.Since), cmp.Compare(a.key(), b.key()))
+		case isGone(a):
+			return 1
+		case isGone(b):
+			return -1
+		}
+		return cmp.Compare(a.key(), b.key())
+	})
+}
+
+// effectiveNotify returns the targets of a host's own file, even if that lists none. Without that section, it returns those of
+// all other hosts, because any of them may be the one that somebody reads.
+func effectiveNotify(own events.NotifyConfig, others []hostRecord) events.NotifyConfig {
+	if own != nil {
+		return own
+	}
+
+	var all events.NotifyConfig
+	for _, host := range others {
+		all = all.Union(host.Notify)
+	}
+	return all
+}
+
+// effectiveThresholds takes each threshold from the first host that sets it.
+func effectiveThresholds(own metrics.Thresholds, others []hostRecord) metrics.Thresholds {
+	for _, host := range others {
+		own = own.Or(host.Thresholds)
+	}
+	return own
+}

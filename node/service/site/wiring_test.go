@@ -1,0 +1,3 @@
+package site_test
+
+import _ "vmctl/node/nodetest" // for package agenttest

@@ -1,0 +1,28 @@
+package node
+
+import (
+	"context"
+	"net"
+
+	"vmctl/node/api"
+	"vmctl/node/service/site"
+)
+
+// wireSite builds what shares this host's settings with the site, and follows the other hosts'.
+func (n *Node) wireSite(_ context.Context, p *parts) error {
+	shared := site.New(n.base, n.settings, site.Deps{
+		Notifier: n.notifier, Pools: p.pools, Console: p.console.OwnOptions, BackupDirs: p.catalog.Directories,
+	})
+	n.backend.Membership = site.Membership{ClusterManager: n.backend.Membership, Site: shared}
+	n.runService(shared.Run)
+	return nil
+}
+
+// siteConsoles returns the other hosts' consoles. Nodes that listen on loopback share one host, and so cannot share a port.
+func (n *Node) siteConsoles() []api.ConsoleOptions {
+	host, _, _ := net.SplitHostPort(n.listener.Addrs().First())
+	if net.ParseIP(host).IsLoopback() {
+		return nil
+	}
+	return n.settings.Consoles()
+}
