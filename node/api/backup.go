@@ -24,6 +24,9 @@ type BackupTarget struct {
 	// user has set.
 	LeftBytes  *int64 `json:"left_bytes,omitempty"`
 	LimitBytes int64  `json:"limit_bytes,omitempty"`
+	// LockSeconds is the period of the target's object lock. LockedUntil is omitted until all its backups have been locked.
+	LockSeconds float64 `json:"lock_seconds,omitempty"`
+	LockedUntil *Time   `json:"locked_until,omitempty"`
 
 	Plans []BackupPlan `json:"plans,omitempty"`
 	// NextRuns has the next times of each schedule in Plans, by its text.
@@ -59,7 +62,7 @@ const MostCA = 64 << 10
 // the credentials.
 type BackupTargetOptions struct {
 	Name      string `json:"name"`
-	URL       string `json:"url"`           // dir:PATH or s3:URL
+	URL       string `json:"url"`           // dir:PATH, s3:URL, or s3:URL?as-of=TIME with a time in RFC 3339
 	Key       string `json:"key,omitempty"` // encryption key; if empty, one is generated for a new repository
 	AccessKey string `json:"access_key,omitempty"`
 	SecretKey string `json:"secret_key,omitempty"`
@@ -67,6 +70,9 @@ type BackupTargetOptions struct {
 
 	SessionToken string `json:"session_token,omitempty"` // S3 session token, needed with a temporary access key
 	CA           string `json:"ca,omitempty"`            // PEM certificates trusted in addition to the host's; at most MostCA bytes
+
+	// LockSeconds is how long S3 object lock protects the backups ahead. 0 ends the renewal, and nil keeps the target's period.
+	LockSeconds *float64 `json:"lock_seconds,omitempty"`
 
 	LimitBytes int64 `json:"limit_bytes,omitempty"` // quota for backups on the target; 0 means unlimited
 	DryRun     bool  `json:"dry_run,omitempty"`     // check the location and the key, and change nothing
@@ -159,6 +165,8 @@ type BackupPruneResult struct {
 	// writer is using the target.
 	FreedBytes   int64 `json:"freed_bytes"`
 	WaitingBytes int64 `json:"waiting_bytes"`
+	// LockedBytes will be freed when their object lock has ended.
+	LockedBytes int64 `json:"locked_bytes,omitempty"`
 }
 
 // BackupCheckOptions holds the parameters of an integrity check.

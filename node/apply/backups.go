@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/backupconfig"
@@ -53,8 +55,9 @@ func (p *planner) planTargets(ctx context.Context, desired *Desired) error {
 
 // planTarget adds or updates a target. Only the agent can compare credentials, because it never returns them.
 func (p *planner) planTarget(ctx context.Context, d *Target, current api.BackupTarget, options api.BackupTargetOptions, exists bool) {
-	differences := specs.Differences(fields{"url": current.URL, "limit": specs.Size(current.LimitBytes)},
-		fields{"url": options.URL, "limit": specs.Size(options.LimitBytes)})
+	lock := *cmp.Or(options.LockSeconds, &current.LockSeconds)
+	differences := specs.Differences(fields{"url": current.URL, "limit": specs.Size(current.LimitBytes), "lock": durationText(current.LockSeconds)},
+		fields{"url": options.URL, "limit": specs.Size(options.LimitBytes), "lock": durationText(lock)})
 	if len(differences) == 0 && (!d.namesCredentials() || options.AccessKey == "") {
 		return
 	}
@@ -78,6 +81,19 @@ func (p *planner) planTarget(ctx context.Context, d *Target, current api.BackupT
 		target, err := backups.AddPlace(ctx, options)
 		return target.Warnings, err
 	}})
+}
+
+// durationText writes seconds as a document gives them. It is empty for 0.
+func durationText(seconds float64) string {
+	const day = 24 * time.Hour
+	span := time.Duration(seconds * float64(time.Second))
+	switch {
+	case span == 0:
+		return ""
+	case span%day == 0:
+		return fmt.Sprintf("%dd", span/day)
+	}
+	return span.String()
 }
 
 // namesCredentials reports whether a document manages its target's credentials. Those of the environment may be anyone's.
@@ -105,7 +121,16 @@ func (p *planner) targetOptions(d *Target, current api.BackupTarget) (api.Backup
 			return options, errors.New("limit: use 64M or more, or 0 for none")
 		}
 	}
-	if current.URL != "" && options.URL == current.URL && options.LimitBytes == current.LimitBytes {
+	if d.Lock != "" {
+		lock, err := parse.Duration(d.Lock)
+		if err != nil {
+			return options, fmt.Errorf("lock: %w", err)
+		}
+		if lock != backupconfig.LockPeriod(current.LockSeconds) {
+			options.LockSeconds = new(lock.Seconds())
+		}
+	}
+	if current.URL != "" && options.URL == current.URL && options.LimitBytes == current.LimitBytes && options.LockSeconds == nil {
 		return p.withNamedCredentials(d, options), nil
 	}
 	if strings.HasPrefix(d.URL, "s3:") {

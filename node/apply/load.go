@@ -78,6 +78,7 @@ type Target struct {
 	Name        string      `yaml:"name"`
 	URL         string      `yaml:"url"`
 	Limit       *specs.Size `yaml:"limit"`
+	Lock        string      `yaml:"lock"`
 	KeyFile     string      `yaml:"key_file"`
 	Credentials string      `yaml:"credentials"`
 	Profile     string      `yaml:"profile"`

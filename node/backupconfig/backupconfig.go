@@ -39,6 +39,27 @@ func NewPacedBackend(p records.BackupTarget, links *throttle.Links) (repository.
 		return nil, api.Errorf(api.Usage, "%q is not a valid backup target", redact.URL(p.URL)).
 			WithHint("Use dir:PATH for a directory, or s3:URL for a bucket, such as s3:https://s3.example.com/bucket/site.")
 	}
+
+	location, asOf, isPast := strings.Cut(p.URL, asOfQuery)
+	p.URL = location
+	bucket, err := NewBucket(p, links)
+	switch {
+	case err != nil:
+		return nil, err
+	case isPast:
+		at, err := time.Parse(time.RFC3339, asOf)
+		if err != nil {
+			return nil, api.Errorf(api.Usage, "target %s: as-of must be a time such as 2027-01-31T14:30:00Z", p.Name)
+		}
+		return bucket.AsOf(at), nil
+	case p.Lock > 0:
+		return bucket.WithLock(p.Lock), nil
+	}
+	return bucket, nil
+}
+
+// NewBucket returns the bucket of a target in S3, without its lock.
+func NewBucket(p records.BackupTarget, links *throttle.Links) (*repository.S3Backend, error) {
 	bucket, err := repository.NewS3Backend(repository.S3BackendOptions{
 		URL: p.URL, AccessKey: p.AccessKey, SecretKey: p.SecretKey, SessionToken: p.SessionToken, Region: p.Region, CA: p.CA,
 		WrapConn: links.PaceBulk,
@@ -51,13 +72,16 @@ func NewPacedBackend(p records.BackupTarget, links *throttle.Links) (repository.
 
 var targetNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
-// CheckTarget validates the name and URL of a target without contacting it.
+// CheckTarget validates the name, URL and lock of a target without contacting it.
 func CheckTarget(o api.BackupTargetOptions) error {
 	if !targetNamePattern.MatchString(o.Name) {
 		return api.Errorf(api.Usage, "%q is not a valid target name: use up to 63 letters, digits, dots, dashes and underscores", o.Name)
 	}
 	_, err := NewBackend(records.BackupTarget{Name: o.Name, URL: o.URL, AccessKey: o.AccessKey, SecretKey: o.SecretKey, Region: o.Region})
-	return err
+	if err != nil {
+		return err
+	}
+	return checkLock(o)
 }
 
 // minPlanInterval is the shortest interval that a backup schedule may have.

@@ -196,6 +196,9 @@ func backupPrune(c *cli.Context) error {
 		if work.Pruned.WaitingBytes > 0 {
 			fmt.Fprintf(w, "; %s will be freed by the next prune, because the target is being written to", formatBytes(work.Pruned.WaitingBytes))
 		}
+		if work.Pruned.LockedBytes > 0 {
+			fmt.Fprintf(w, "; %s will be freed when their locks have ended", formatBytes(work.Pruned.LockedBytes))
+		}
 		fmt.Fprintln(w)
 	})
 }

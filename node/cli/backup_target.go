@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -51,6 +52,8 @@ func targetAddCommand(name, usage string) *cli.Command {
 			&cli.StringFlag{Name: "profile", Usage: "use profile `NAME` from --credentials or ~/.aws; default: $AWS_PROFILE, or 'default'"},
 			&cli.StringFlag{Name: "ca-file", Usage: "also trust the certificates in this PEM `FILE`; default: $AWS_CA_BUNDLE, or the profile's ca_bundle"},
 			&cli.StringFlag{Name: "limit", Usage: "limit the backups in this target to `SIZE`, such as 500G, or 0 for no limit; default: its current limit, or none"},
+			&cli.StringFlag{Name: "lock", Usage: "keep the backups under S3 object lock for `TIME` ahead, such as 30d, or 0 to stop; default: its current lock, or none"},
+			&cli.StringFlag{Name: "as-of", Usage: "add the bucket read-only, as it was at `TIME`, such as \"2027-01-31 14:30\" or 2d"},
 			switchFlag("force", "accept a directory in the host's memory"),
 		},
 		Action: targetAdd,
@@ -82,6 +85,10 @@ func targetAdd(c *cli.Context) error {
 		if err := addBucketSettings(c, &options); err != nil {
 			return err
 		}
+	}
+	err = addLockSettings(c, &options, time.Now())
+	if err != nil {
+		return err
 	}
 	file := c.String("key-file")
 	if file != "" {
@@ -115,10 +122,10 @@ func targetAdd(c *cli.Context) error {
 	}
 	return printResult(c, target, func(w *tabwriter.Writer) {
 		if !target.New {
-			fmt.Fprintf(w, "backup target %s has %s\n", target.Name, pluralize(target.Backups, "backup"))
+			fmt.Fprintf(w, "backup target %s has %s%s\n", target.Name, pluralize(target.Backups, "backup"), lockText(target))
 			return
 		}
-		fmt.Fprintf(w, "backup target %s is ready\n", target.Name)
+		fmt.Fprintf(w, "backup target %s is ready%s\n", target.Name, lockText(target))
 		if target.Key != "" {
 			fmt.Fprintf(w, "\n"+
 				"   key: %s\n"+
@@ -170,7 +177,7 @@ func targetList(c *cli.Context) error {
 				fmt.Fprintf(w, "%s\t%s\t-\t-\tUNREACHABLE: %s\n", p.Name, p.URL, strings.TrimPrefix(p.Reason, "the target is unavailable: "))
 				continue
 			}
-			state := "ready" + ifElse(p.Sealed, "", ", not encrypted") + ifElse(p.EarlierKey, ", with an earlier key", "")
+			state := "ready" + ifElse(p.Sealed, "", ", not encrypted") + ifElse(p.EarlierKey, ", with an earlier key", "") + lockText(p)
 			if p.ReadOnly {
 				state = "READ-ONLY: backups can be restored but not created"
 			}

@@ -34,6 +34,7 @@ type S3Backend struct {
 	options  minio.Options // client options, except for the region
 	secrets  []string
 	attempts int
+	clock    *serverClock
 }
 
 // regionalClient is a client that signs requests for one region.
@@ -107,11 +108,12 @@ func NewS3Backend(options S3BackendOptions) (*S3Backend, error) {
 		host:     u.Host,
 		attempts: options.Attempts,
 		secrets:  []string{options.SecretKey, options.SessionToken},
+		clock:    &serverClock{next: transport, hostTime: time.Now},
 	}
 	b.options = minio.Options{
 		Creds:     credentials.NewStaticV4(options.AccessKey, options.SecretKey, options.SessionToken),
 		Secure:    u.Scheme == "https",
-		Transport: proxyChecker{transport},
+		Transport: proxyChecker{b.clock},
 		// Disable minio's own retries. A retry would rewind a request body that the previous
 		// attempt's connection may still be reading.
 		MaxRetries: 1,
@@ -203,6 +205,10 @@ func (b *S3Backend) String() string { return b.url }
 
 // InitLayout creates the bucket if it does not exist.
 func (b *S3Backend) InitLayout(ctx context.Context, _ []string) error {
+	return b.ensureBucket(ctx, minio.MakeBucketOptions{})
+}
+
+func (b *S3Backend) ensureBucket(ctx context.Context, options minio.MakeBucketOptions) error {
 	// The answer to a HEAD has no body, so it could not tell a missing bucket from a proxy's 404.
 	err := b.List(ctx, headerFile, func(string, int64) error { return nil })
 	if !errors.Is(err, errNoBucket) {
@@ -211,7 +217,8 @@ func (b *S3Backend) InitLayout(ctx context.Context, _ []string) error {
 
 	return b.withRetry(ctx, func(ctx context.Context) error {
 		client := b.client.Load()
-		err := client.MakeBucket(ctx, b.bucket, minio.MakeBucketOptions{Region: client.region})
+		options.Region = client.region
+		err := client.MakeBucket(ctx, b.bucket, options)
 		if minio.ToErrorResponse(err).Code == minio.BucketAlreadyOwnedByYou { // the answer to an earlier attempt was lost
 			return nil
 		}
@@ -221,19 +228,36 @@ func (b *S3Backend) InitLayout(ctx context.Context, _ []string) error {
 
 // Put uploads an object in a single request.
 func (b *S3Backend) Put(ctx context.Context, name string, data []byte) error {
-	return b.withRetry(ctx, func(ctx context.Context) error {
-		options := minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, ContentType: "application/octet-stream"}
-		_, err := b.client.Load().Client.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(data), int64(len(data)), options)
+	_, err := b.putVersion(ctx, name, data, time.Time{})
+	return err
+}
+
+// putVersion uploads an object, with a lock unless lockedUntil is zero.
+func (b *S3Backend) putVersion(ctx context.Context, name string, data []byte, lockedUntil time.Time) (versionID string, err error) {
+	options := minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, ContentType: "application/octet-stream"}
+	if !lockedUntil.IsZero() {
+		options.Mode, options.RetainUntilDate = minio.Compliance, lockedUntil
+	}
+
+	err = b.withRetry(ctx, func(ctx context.Context) error {
+		info, err := b.client.Load().Client.PutObject(ctx, b.bucket, b.prefix+name, bytes.NewReader(data), int64(len(data)), options)
+		versionID = info.VersionID
 		return err
 	})
+	return versionID, err
 }
 
 // Get reads a range of an object.
-func (b *S3Backend) Get(ctx context.Context, name string, offset, length int64) (data []byte, err error) {
+func (b *S3Backend) Get(ctx context.Context, name string, offset, length int64) ([]byte, error) {
+	return b.getVersion(ctx, name, "", offset, length)
+}
+
+// getVersion is like Get. An empty versionID stands for the latest version.
+func (b *S3Backend) getVersion(ctx context.Context, name, versionID string, offset, length int64) (data []byte, err error) {
 	if length <= 0 {
 		return nil, nil
 	}
-	options := minio.GetObjectOptions{}
+	options := minio.GetObjectOptions{VersionID: versionID}
 	if err := options.SetRange(offset, offset+length-1); err != nil {
 		return nil, err
 	}
@@ -318,7 +342,7 @@ func (b *S3Backend) translateError(ctx context.Context, err error) error {
 	switch answer.Code {
 	case "ExpiredToken", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired":
 		return fmt.Errorf("%s refuses the access key: %w: %w", b.url, ErrSessionToken, err)
-	case minio.NoSuchKey:
+	case minio.NoSuchKey, minio.NoSuchVersion:
 		return fmt.Errorf("%w: %s has no %s", ErrNotFound, b.url, answer.Key)
 	case minio.NoSuchBucket:
 		return fmt.Errorf("%w: %w %s", ErrUnreachable, errNoBucket, b.url)

@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"net/http"
+	"slices"
 
 	"github.com/minio/minio-go/v7"
 )
@@ -44,7 +45,7 @@ func (c proxyChecker) RoundTrip(request *http.Request) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !isFromS3(request.Method, response, body) {
+	if !isFromS3(request, response, body) {
 		return nil, proxyError(response.StatusCode)
 	}
 
@@ -52,7 +53,13 @@ func (c proxyChecker) RoundTrip(request *http.Request) (*http.Response, error) {
 	return response, nil
 }
 
-func isFromS3(method string, response *http.Response, body []byte) bool {
+// The codes for a bucket without object lock, and for a version without a lock.
+const (
+	codeNoLockConfiguration = "ObjectLockConfigurationNotFoundError"
+	codeNoLock              = "NoSuchObjectLockConfiguration"
+)
+
+func isFromS3(request *http.Request, response *http.Response, body []byte) bool {
 	var answer minio.ErrorResponse
 	_ = xml.Unmarshal(body, &answer) // anything but an error document leaves the code empty
 	hasRequestID := response.Header.Get("X-Amz-Request-Id") != ""
@@ -60,9 +67,9 @@ func isFromS3(method string, response *http.Response, body []byte) bool {
 	switch {
 	case response.StatusCode == http.StatusForbidden:
 		return answer.Code != "" || hasRequestID
-	case answer.Code == minio.NoSuchBucket:
+	case slices.Contains([]string{minio.NoSuchBucket, minio.NoSuchVersion, codeNoLockConfiguration, codeNoLock}, answer.Code):
 		return true
-	case method == http.MethodPut: // an upload needs no file
+	case request.Method == http.MethodPut && !request.URL.Query().Has("retention"): // an upload needs no file
 		return false
 	case len(body) == 0:
 		return hasRequestID

@@ -39,6 +39,9 @@
 // A Backend stores named files and must not interpret their content. DirectoryBackend uses a file
 // system and S3Backend uses S3.
 //
+// LockedBucket keeps every file outside work/ under S3 object lock, and PastBucket reads a bucket as it was at an earlier
+// time. Both rely only on the versions of objects, so the format and the other writers need not know of them.
+//
 // TarArchive holds a whole repository in one tar file, to carry a guest to another site; tar is the
 // only tool needed to look inside. The file is called NAME.part until it is complete and durable,
 // and an interrupted export can resume it. Notices are not written to the file, because no other

@@ -7,12 +7,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
 	"vmctl/node/cli/clitest"
 	"vmctl/node/service/agenttest"
+	"vmctl/snapshot/repository/s3test"
 )
 
 func TestApplyReplacesCredentials(t *testing.T) {
@@ -44,4 +46,34 @@ func TestApplyReplacesCredentials(t *testing.T) {
 	if got := applyWith("rotated"); !strings.Contains(got, "nothing to change") {
 		t.Errorf("with the same credentials: %s", got)
 	}
+}
+
+func TestLockAndAsOfOnTheCommandLine(t *testing.T) {
+	fake := s3test.NewFake(time.Now())
+	server := httptest.NewServer(fake)
+	defer server.Close()
+	n, dir := agenttest.New(t), t.TempDir()
+	n.Must(os.WriteFile(dir+"/credentials", []byte("aws_access_key_id = a\naws_secret_access_key = b\n"), 0o600))
+	bucket := fmt.Sprintf(" s3:%s/%s/site --region us-east-1 --credentials %s/credentials --key-file %[3]s/key ", server.URL, s3test.Bucket, dir)
+	expect := func(command, want string) {
+		t.Helper()
+		got := clitest.Run(n, command).Output()
+		if !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want %q", command, got, want)
+		}
+	}
+
+	expect("vmctl backup target add cloud"+bucket+"--lock 30", "from 1d to 10y")
+	expect("vmctl backup target add cloud"+bucket+"--lock 30d", "is ready, with a lock of 30d")
+	expect("vmctl --output json backup target ls", `"lock_seconds": 2592000`)
+
+	document := fmt.Sprintf("{kind: backup-target, name: cloud, url: 's3:%s/%s/site', region: us-east-1, credentials: credentials, lock: 60d}", server.URL, s3test.Bucket)
+	n.Must(os.WriteFile(dir+"/site.yaml", []byte(document), 0o600))
+	expect("vmctl apply -f "+dir, "lock: 30d -> 60d")
+	expect("vmctl apply -f "+dir, "nothing to change")
+
+	expect("vmctl backup target add before"+bucket+"--as-of 2d", "has no repository")
+	expect("vmctl backup target add before"+bucket+"--as-of 20270131", "is not a date")
+	expect("vmctl backup target add before"+bucket+"--as-of "+fake.Now().Format(time.RFC3339), "backup target before has 0 backups")
+	expect("vmctl backup prune before", "read-only")
 }

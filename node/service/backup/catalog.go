@@ -100,7 +100,7 @@ func (c *Catalog) marks(prefix string) (map[string]bool, error) {
 func (c *Catalog) targets() (list []records.BackupTarget, err error) {
 	err = c.list(records.BackupTargetKey(""), func(r records.BackupCatalogEntry) { list = append(list, *r.Target) })
 	slices.SortFunc(list, func(x, y records.BackupTarget) int { return cmp.Compare(x.Name, y.Name) })
-	return list, err
+	return list, errors.Join(err, c.addLocks(list))
 }
 
 // retiredKeys returns the generated keys that their targets have no more. Those from url come first, and the others count because

@@ -150,6 +150,9 @@ func (m *Maintainer) audit(ctx context.Context, target records.BackupTarget, tho
 	if err != nil {
 		return all, err
 	}
+	if backupconfig.IsPast(target.URL) { // the past shows pruned packs too
+		all.Orphaned, all.Residue, updateCatalog = 0, false, false
+	}
 	unexplained := all
 	if len(all.Missing) > 0 || all.Orphaned > 0 {
 		removed := m.targets.unlistedRemovals(ctx, target.Name, all.Audited)

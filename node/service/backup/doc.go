@@ -10,6 +10,7 @@
 //   - Capturing a guest never waits for a target. A slow, full or unreachable target delays only the copy.
 //   - A pending copy is recorded before it starts, and stays recorded until it is complete.
 //   - Retention deletes nothing, and no space is freed, in a target with missing records or packs.
+//   - In such a target, object lock is extended for the deleted files too.
 //   - Retention deletes another cluster's backups only if the user names their origin.
 //   - A target's record has a key before its repository does, and keeps the earlier keys.
 //   - The keys and credentials of a target are sent to the cluster's other nodes and to nobody else.

@@ -14,6 +14,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/node/service"
+	"vmctl/snapshot/repository"
 	"vmctl/snapshot/schedule"
 )
 
@@ -25,6 +26,9 @@ func (ts *Targets) PlanBackups(ctx context.Context, target string, plan api.Back
 	}
 	if plan.Off {
 		return ts.removePlan(ctx, p, plan)
+	}
+	if backupconfig.IsPast(p.URL) {
+		return plan, targetError("schedule backups to "+p.Name, repository.ErrPastIsReadOnly)
 	}
 	var name string
 	if plan.VM != "" {

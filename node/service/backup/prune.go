@@ -28,6 +28,11 @@ func (m *Maintainer) PrunePlace(ctx context.Context, targetName string, o api.Ba
 	work.Place, work.Phase = target.Name, api.BackupPruning
 	progress(work)
 	result, err := m.prune(ctx, target, o)
+	if err == nil && target.Lock > 0 && !o.DryRun { // the prune has only hidden its files
+		var expiry repository.ExpiryResult
+		expiry, err = m.inspectLocks(ctx, target, true)
+		result.FreedBytes, result.LockedBytes = expiry.Freed, expiry.Locked
+	}
 	if err != nil {
 		return work, targetError("prune target "+target.Name, err)
 	}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"vmctl/node/backupconfig"
 	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/service/snapshots"
@@ -117,6 +118,9 @@ func (ts *Targets) MarkReplicated(ctx context.Context, id, name string) []string
 	warnings := make([]string, len(targets))
 	var writers sync.WaitGroup
 	for i, target := range targets {
+		if backupconfig.IsPast(target.URL) {
+			continue
+		}
 		writers.Go(func() {
 			repo, err := ts.repos.get(ctx, target)
 			if err == nil {

@@ -30,6 +30,42 @@ type Repositories struct {
 
 	mu   sync.Mutex
 	open map[string]cachedRepository // by target name
+
+	locked sync.Map // target name -> cachedBucket
+}
+
+// cachedBucket outlives a repository that cannot be opened any more, whose locks matter most.
+type cachedBucket struct {
+	target records.BackupTarget
+	bucket *repository.LockedBucket
+}
+
+// lockedBucket returns the backend of a target with a lock. It is shared, because it remembers which locks it has set.
+func (rp *Repositories) lockedBucket(p records.BackupTarget) (*repository.LockedBucket, error) {
+	p.Key, p.OtherKeys = "", ""
+	stored, _ := rp.locked.Load(p.Name)
+	cached, isCached := stored.(cachedBucket)
+	if isCached && cached.target == p {
+		return cached.bucket, nil
+	}
+
+	bucket, err := backupconfig.NewBucket(p, rp.links)
+	if err != nil {
+		return nil, err
+	}
+	cached = cachedBucket{target: p, bucket: bucket.WithLock(p.Lock)}
+	rp.locked.Store(p.Name, cached)
+	rp.mu.Lock()
+	defer rp.mu.Unlock()
+	delete(rp.open, p.Name) // that repository writes through the former backend
+	return cached.bucket, nil
+}
+
+func (rp *Repositories) newBackend(p records.BackupTarget) (repository.Backend, error) {
+	if p.Lock > 0 {
+		return rp.lockedBucket(p)
+	}
+	return backupconfig.NewPacedBackend(p, rp.links)
 }
 
 // OpenStoreFunc opens a store that is no backup target. It returns nil for a name that it does not know.
@@ -85,7 +121,10 @@ func (rp *Repositories) load(ctx context.Context, p records.BackupTarget) (cache
 	rp.mu.Lock()
 	cached := rp.open[p.Name]
 	rp.mu.Unlock()
-	backend, err := backupconfig.NewPacedBackend(p, rp.links)
+	if cached.target == p && backupconfig.IsPast(p.URL) { // the past does not change, and is costly to list
+		return cached, nil
+	}
+	backend, err := rp.newBackend(p)
 	if err != nil {
 		return cachedRepository{}, err
 	}
@@ -176,7 +215,7 @@ func (rp *Repositories) store(ctx context.Context, p records.BackupTarget) (*sna
 // has no key, openOrInit generates a key and stores it in p. With anyKey, the target's other keys
 // and the retired ones are tried too.
 func (rp *Repositories) openOrInit(ctx context.Context, p *records.BackupTarget, anyKey, dryRun bool) (created bool, err error) {
-	backend, err := backupconfig.NewPacedBackend(*p, rp.links)
+	backend, err := rp.newBackend(*p)
 	if err != nil {
 		return false, err
 	}
@@ -195,7 +234,7 @@ func (rp *Repositories) openOrInit(ctx context.Context, p *records.BackupTarget,
 	if errors.Is(err, repository.ErrWrongKey) && anyKey {
 		r, keyInUse, err = rp.openByRetiredKey(ctx, p, withQuota(*p, backend), err)
 	}
-	if errors.Is(err, repository.ErrUnreachable) {
+	if errors.Is(err, repository.ErrUnreachable) && !backupconfig.IsPast(p.URL) {
 		if err := checkEmpty(ctx, backend); err != nil || dryRun {
 			return false, err
 		}
@@ -284,6 +323,11 @@ func targetError(op string, err error) error {
 			WithHint("Run `vmctl backup target add NAME URL` again with new credentials. The target's backups and plans are preserved.")
 	case errors.Is(err, repository.ErrUnreachable), errors.Is(err, context.DeadlineExceeded):
 		return api.Errorf(api.Unreachable, "%s: %v", op, err)
+	case errors.Is(err, repository.ErrNoObjectLock):
+		return api.Errorf(api.Conflict, "%s: %v", op, err).
+			WithHint("Use a bucket with object lock, and an access key that may set and read retentions, and list and read versions.")
+	case errors.Is(err, repository.ErrPastIsReadOnly):
+		return api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Its backups can be restored. For new ones, add another target.")
 	case errors.Is(err, syscall.EROFS):
 		return api.Errorf(api.Conflict, "%s: the target is read-only", op).
 			WithHint("Its backups can still be restored. " +

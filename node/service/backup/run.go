@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/backupconfig"
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/records"
@@ -63,6 +64,9 @@ func (rn *Runner) Backup(ctx context.Context, guestName string, o api.BackupOpti
 	if err != nil {
 		return work, err
 	}
+	if backupconfig.IsPast(target.URL) {
+		return work, targetError("back up "+g.Name()+" to "+target.Name, repository.ErrPastIsReadOnly)
+	}
 	unlock, ok := rn.tryLockGuest(g.ID)
 	if !ok {
 		return work, api.Errorf(api.Conflict, "back up %s: a backup of it is under way", g.Name()).WithHint("Try again when that is done.")
@@ -91,6 +95,7 @@ func (rn *Runner) Backup(ctx context.Context, guestName string, o api.BackupOpti
 	if err != nil {
 		return work, withPendingHint(targetError("back up "+g.Name()+" to "+target.Name, err), snap.Name)
 	}
+	work.Warnings = append(work.Warnings, rn.targets.lockWarnings(target)...)
 	work.Backup, work.Phase, work.Progress, work.DoneBytes = &view, api.SnapshotDone, 1, work.TotalBytes
 	return work, nil
 }
@@ -193,6 +198,7 @@ func (rn *Runner) copyAndRecord(ctx context.Context, p records.BackupTarget, sna
 		}
 		return view, err
 	}
+	rn.targets.lockAfterBackup(ctx, p)
 	rows, err := rn.catalog.guestStatuses(snap.VM)
 	if err != nil {
 		return view, err

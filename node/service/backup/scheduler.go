@@ -38,6 +38,7 @@ func (rn *Runner) Run(ctx context.Context) {
 	var jobs sync.WaitGroup
 	defer waitForShutdown(&jobs)
 	jobs.Go(func() { rn.watchLeftovers(ctx) })
+	jobs.Go(func() { rn.watchLocks(ctx) })
 
 	workers := map[string]*targetWorker{}
 	task.Every(ctx, schedulerInterval, func() {

@@ -43,6 +43,8 @@ type Targets struct {
 
 	locks     sync.Map // by target name: a channel that is full during a transfer
 	downloads downloads
+
+	lockAttempts lockAttempts
 }
 
 // NewTargets returns the Targets in the catalog of repos.
@@ -85,12 +87,15 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 			p.Key = old.Key
 		}
 		if old.Name == p.Name && old.URL == p.URL { // keep the old encryption keys, for other removable disks that are swapped in at this path
-			p.OtherKeys = keysExcept(old, p.Key)
+			p.OtherKeys, p.Lock = keysExcept(old, p.Key), old.Lock
 		}
 		if old.Name == p.Name && old.URL != p.URL {
 			return api.BackupTarget{}, api.Errorf(api.Conflict, "%s: a target of that name already exists at %s", op, old.URL).
 				WithHint("Use another name, or remove the existing target: `vmctl backup target rm %s`. Its backups are not deleted.", o.Name)
 		}
+	}
+	if o.LockSeconds != nil {
+		p.Lock = backupconfig.LockPeriod(*o.LockSeconds)
 	}
 	if o.DryRun && p == before { // nothing would change, so the target need not be available
 		return api.BackupTarget{Name: p.Name, URL: p.URL}, nil
@@ -110,6 +115,12 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 	if err := ts.Peers.CheckSettingsWritable(ctx); err != nil { // a new repository is useless unless its key is stored
 		return api.BackupTarget{}, service.Prefixed(op, err)
 	}
+	if p.Lock > 0 {
+		err := ts.checkLockWorks(ctx, p, o.DryRun)
+		if err != nil {
+			return api.BackupTarget{}, targetError(op, err)
+		}
+	}
 	created, err := ts.repos.openOrInit(ctx, &p, o.Key == "", o.DryRun)
 	if err != nil {
 		return api.BackupTarget{}, targetError(op, err)
@@ -123,9 +134,14 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 	if o.DryRun {
 		return api.BackupTarget{Name: p.Name, URL: p.URL, Warnings: warnings, NewCredentials: before.Name != "" && credentialsOf(p) != credentialsOf(before)}, nil
 	}
+	// The lock comes first, so that no power cut leaves the target without it.
+	err = ts.catalog.setLock(p)
+	if err != nil {
+		return api.BackupTarget{}, err
+	}
 	// Store the target even if the client has disconnected, or a generated key would be lost.
 	err = ts.catalog.update(records.BackupTargetKey(p.Name), func(r *records.BackupCatalogEntry) error {
-		if r.Target != nil && *r.Target != p && !slices.Contains(all, *r.Target) {
+		if r.Target != nil && *r.Target != withoutLock(p) && *r.Target != withoutLock(before) {
 			return records.ChangedMeanwhileError("target " + p.Name)
 		}
 		r.Target = &p
@@ -134,7 +150,13 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 	if err != nil {
 		return api.BackupTarget{}, err
 	}
-	ts.Journal.Record(events.Info, "backup-place-added", "", fmt.Sprintf("added backup target %s at %s", p.Name, p.URL))
+	ts.Journal.Record(events.Info, "backup-place-added", "", addedText(before, p))
+	if p.Lock > 0 {
+		err := ts.requestInspection(p)
+		if err != nil { // the answer must still bring a new key
+			warnings = append(warnings, "its earlier backups are locked within an hour: "+oneLine(err))
+		}
+	}
 	view := ts.targetStatus(ctx, p)
 	view.Warnings = slices.Concat(view.Warnings, warnings, ts.bucketWarnings(p))
 	view.New = created
@@ -146,6 +168,12 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 			"losing that file system loses their backups too. If a disk or share belongs there, it is not mounted")
 	}
 	return view, nil
+}
+
+// withoutLock returns a target as its own record has it.
+func withoutLock(p records.BackupTarget) records.BackupTarget {
+	p.Lock = 0
+	return p
 }
 
 func credentialsOf(p records.BackupTarget) [5]string {
@@ -179,6 +207,7 @@ func duplicateTarget(p records.BackupTarget, all []records.BackupTarget) (string
 // targetStatus returns the API view of a target, with its plans, backup count and free space.
 func (ts *Targets) targetStatus(ctx context.Context, p records.BackupTarget) api.BackupTarget {
 	view := api.BackupTarget{Name: p.Name, URL: p.URL, Sealed: p.Key != "", LimitBytes: p.Limit, NextRuns: map[string][]api.Time{}}
+	ts.addLockStatus(&view, p)
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	plans, err := ts.catalog.plans(p.Name)
@@ -209,10 +238,10 @@ func (ts *Targets) targetStatus(ctx context.Context, p records.BackupTarget) api
 	return view
 }
 
-// isReadOnly reports whether a target is a directory on a read-only file system.
+// isReadOnly reports whether a target is a directory on a read-only file system, or a bucket as of an earlier time.
 func isReadOnly(p records.BackupTarget) bool {
 	path, isDirectory := strings.CutPrefix(p.URL, backupconfig.DirectoryScheme)
-	return isDirectory && errors.Is(unix.Access(path, unix.W_OK), unix.EROFS)
+	return backupconfig.IsPast(p.URL) || (isDirectory && errors.Is(unix.Access(path, unix.W_OK), unix.EROFS))
 }
 
 // Places lists the backup targets.
@@ -270,6 +299,10 @@ func (ts *Targets) RemovePlace(ctx context.Context, targetName string) error {
 	if err := errors.Join(ts.catalog.remove(records.DamagedBackupsKey(targetName)), ts.catalog.remove(records.BackupTargetKey(targetName))); err != nil {
 		return err
 	}
+	err = ts.catalog.setLock(withoutLock(p))
+	if err != nil {
+		return err
+	}
 	ts.Journal.Record(events.Info, "backup-place-removed", "", fmt.Sprintf("removed backup target %s; the backups in %s are not deleted", targetName, p.URL))
 	return nil
 }
@@ -279,6 +312,9 @@ func (ts *Targets) bucketWarnings(p records.BackupTarget) (warnings []string) {
 	if p.SessionToken != "" {
 		warnings = append(warnings, fmt.Sprintf("backups to target %s will fail when its session token expires: "+
 			"add the target again with a new token before then", p.Name))
+	}
+	if backupconfig.IsPast(p.URL) {
+		warnings = append(warnings, fmt.Sprintf("target %s is read-only and renews no locks: restore its backups before those end", p.Name))
 	}
 	return warnings
 }

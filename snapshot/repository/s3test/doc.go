@@ -1,3 +1,3 @@
 // Package s3test runs a real S3 server (SeaweedFS or versitygw) for tests of storage backends and
-// backups.
+// backups. [Fake] stands in for one in quick tests of object lock.
 package s3test

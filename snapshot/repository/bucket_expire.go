@@ -1,0 +1,96 @@
+package repository
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// ExpiryResult is the result of Expire.
+type ExpiryResult struct {
+	Freed  int64 // bytes that were deleted for good
+	Locked int64 // bytes that the repository needs no more, but that are still locked
+}
+
+// unused returns the versions before those in use.
+func (h history) unused() history {
+	inUse := h.inUse()
+	if len(inUse) == 0 {
+		return h
+	}
+	return h[:slices.Index(h, inUse[0])]
+}
+
+// expired returns the versions whose locks have ended, oldest first. A delete marker goes last, or the file would return.
+func (h history) expired(now time.Time, period time.Duration) history {
+	unused := h.unused()
+	if strings.HasPrefix(h[0].name, workDir) {
+		return unused
+	}
+
+	for i, v := range unused {
+		if !v.isMarker && now.Before(lockEnd(h[i+1].written, period)) {
+			return unused[:i]
+		}
+	}
+	return unused
+}
+
+// Expire deletes what was removed or replaced so long ago that its lock has ended. The caller must know that the repository
+// misses no file, because Expire cannot tell who has removed one.
+func (b *LockedBucket) Expire(ctx context.Context) (ExpiryResult, error) {
+	var freed, locked atomic.Int64
+	for _, prefix := range slices.Concat(restorePrefixes, []string{workDir}) {
+		histories, err := b.histories(ctx, prefix)
+		if err != nil {
+			return ExpiryResult{}, err
+		}
+		now, err := b.clock.agreed()
+		if err != nil {
+			return ExpiryResult{}, err
+		}
+
+		group, groupCtx := errgroup.WithContext(ctx)
+		group.SetLimit(maxParallelRequests)
+		for _, h := range histories {
+			group.Go(func() error {
+				removed, err := b.removeInOrder(groupCtx, h.expired(now, b.period))
+				freed.Add(removed.size())
+				locked.Add(h.unused().size() - removed.size())
+				return err
+			})
+		}
+		err = group.Wait()
+		if err != nil {
+			return ExpiryResult{}, err
+		}
+	}
+	return ExpiryResult{Freed: freed.Load(), Locked: locked.Load()}, nil
+}
+
+// removeInOrder stops at the first version that the server keeps. Its lock may stem from a longer period, or from the bucket's default.
+func (b *LockedBucket) removeInOrder(ctx context.Context, versions history) (removed history, _ error) {
+	for i, v := range versions {
+		err := b.removeVersion(ctx, v)
+		switch {
+		case err == nil, errors.Is(err, ErrNotFound):
+		case isRefusal(ctx, err):
+			return versions[:i], nil
+		default:
+			return versions[:i], err
+		}
+	}
+	return versions, nil
+}
+
+func (h history) size() (bytes int64) {
+	for _, v := range h {
+		bytes += v.size
+	}
+	return bytes
+}
