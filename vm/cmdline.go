@@ -42,6 +42,8 @@ type StartOptions struct {
 	NoSATATrim bool
 	// PPI gives the TPM its Physical Presence Interface. Start sets it if this host's QEMU cannot do without.
 	PPI bool
+	// SyncsFlash has QEMU report its writes to the UEFI flash to the guard. Start sets it if this host's QEMU can.
+	SyncsFlash bool
 	// GenerationID is the VM generation ID, for a guest that has the device. Empty means a random one. QEMU cannot change it
 	// later, and announces it to the guest when it loads a state.
 	GenerationID string

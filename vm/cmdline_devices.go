@@ -62,7 +62,7 @@ func diskDeviceArguments(s specs.Spec, i int, l Layout, o StartOptions) []string
 	case specs.BusFirmware:
 		// Suspend to RAM (ACPI S3) is disabled, because a suspended guest cannot be checkpointed.
 		// With Secure Boot only the firmware may write the flash.
-		line := []string{"-machine", "pflash0=" + top, "-global", "ICH9-LPC.disable_s3=1"}
+		line := append(flashArguments(top, l, o), "-global", "ICH9-LPC.disable_s3=1")
 		if s.HasSecureBoot() {
 			line = append(line, "-machine", "smm=on", "-global", "driver=cfi.pflash01,property=secure,value=on")
 		}

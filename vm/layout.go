@@ -97,6 +97,9 @@ func (l Layout) TPMSocket() string { return filepath.Join(l.Runtime, "tpm.sock")
 // tpmRelaySocket returns the path of the socket through which QEMU reaches swtpm; see package tpmrelay.
 func (l Layout) tpmRelaySocket() string { return filepath.Join(l.Runtime, "gtpm.sock") }
 
+// flashSyncerSocket returns the path of the socket on which QEMU reports its writes to the UEFI flash; see package flash.
+func (l Layout) flashSyncerSocket() string { return filepath.Join(l.Runtime, "uefi.sock") }
+
 // tpmWorkingDir returns the directory in which swtpm works. Its name matches the AppArmor rule for
 // temporary TPMs, of which hosts may have their own copies.
 func (l Layout) tpmWorkingDir() TPMDir { return TPMDir(filepath.Join(l.Runtime, "t-0", "tpm")) }

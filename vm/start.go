@@ -82,6 +82,7 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	}
 	request.Options.NoSATATrim = !request.Host.offersSATATrim(request.Spec)
 	request.Options.PPI = request.Host.forcesPPI(request.Spec)
+	request.Options.SyncsFlash = request.Host.syncsFlash(request.Spec)
 	request.Options.CDs = CDImagePaths(request.Spec, request.Layout)
 	if request.Options.Cards, err = p.bindCards(ctx, request.Spec); err != nil {
 		return nil, err
@@ -281,7 +282,7 @@ func clearRuntime(l Layout) error {
 	for _, path := range []string{
 		l.AgentQMPSocket(), l.GuardQMPSocket(), l.SerialSocket(), l.GuestAgentSocket(), l.VNCSocket(), l.CloudInitSeedPath(), l.TPMSocket(),
 		l.CephConfigPath(), l.GuardConfigPath(), l.UnreliableDirtyTrackingMarker(), l.ActivityLogInvalidatorSocket(), l.tpmRelaySocket(),
-		l.kernelConfigPath(),
+		l.kernelConfigPath(), l.flashSyncerSocket(),
 	} {
 		errs = append(errs, removeFile(path))
 	}
@@ -305,6 +306,7 @@ func launchConfig(r StartRequest) guard.LaunchConfig {
 		Isolation:  guard.LeaseExpiryPolicy(r.Spec.Isolation),
 		Limits:     r.Priorities,
 		TPM:        tpmRelayConfig(r),
+		Flash:      flashSyncerConfig(r),
 		Sentinel:   &guard.ActivityLogInvalidator{Socket: l.ActivityLogInvalidatorSocket(), File: l.ActivityLogPath()},
 	}
 }

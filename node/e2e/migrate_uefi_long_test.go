@@ -16,6 +16,11 @@ func TestMigrateUEFIKeepsReplicaInSync(t *testing.T) {
 	s.vmctl("vm", "create", lab.GuestName, "--memory", "128M", "--disk", "1M", "--firmware", "uefi", "--protection", "resume", "--start")
 	s.waitState(lab.ReplicaSynced)
 
+	_, err := s.host.RunVmctl(t.Context(), "vm", "disk", "move", lab.GuestName, "firmware", s.dir)
+	if err == nil || !strings.Contains(err.Error(), "UEFI variables") {
+		t.Errorf("the flash has left the file that the guard syncs: %v", err)
+	}
+
 	t.Log(s.vmctl("migrate", lab.GuestName))
 	s.host = s.lab.B
 	s.waitState(lab.ReplicaSynced)

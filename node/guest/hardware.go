@@ -270,8 +270,8 @@ func (hw *Hardware) attachDevices(ctx context.Context, m *state.Machine) {
 // firmwareSyncInterval bounds the changes to UEFI variables that a power failure can lose.
 const firmwareSyncInterval = 100 * time.Millisecond
 
-// persistFirmware makes the guest's UEFI variables durable, until ctx is done. A flash has no flush command,
-// so QEMU leaves its writes in the page cache.
+// persistFirmware makes the guest's UEFI variables durable, until ctx is done. It matters where the guard does not sync each
+// commit: with RHEL's QEMU, and for a guest that an earlier release has started.
 func (hw *Hardware) persistFirmware(ctx context.Context) {
 	g := hw.guest
 	disks := g.Spec().Disks

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"vmctl/vm/flash"
 	"vmctl/vm/tpmrelay"
 )
 
@@ -59,7 +60,7 @@ func newBackground(log *slog.Logger) (*background, error) {
 }
 
 // start launches the background goroutines, which run until close.
-func (b *background) start(ctx context.Context, qmpSocket string, watch *sentinelServer, tpm *tpmrelay.Relay) {
+func (b *background) start(ctx context.Context, qmpSocket string, watch *sentinelServer, tpm *tpmrelay.Relay, syncer *flash.Syncer) {
 	inner, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	b.stop = cancel
 	b.workers.Go(func() { b.watchSignals(ctx, inner) })
@@ -68,6 +69,9 @@ func (b *background) start(ctx context.Context, qmpSocket string, watch *sentine
 	b.workers.Go(func() { b.runResumer(inner, qmpSocket) })
 	if tpm != nil {
 		b.workers.Go(func() { tpm.Run(inner) })
+	}
+	if syncer != nil {
+		b.workers.Go(func() { syncer.Run(inner) })
 	}
 	if watch != nil {
 		b.workers.Go(func() { watch.run(inner, b.log) })

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"vmctl/store/durable"
+	"vmctl/vm/flash"
 	"vmctl/vm/tpmrelay"
 )
 
@@ -58,6 +59,7 @@ type LaunchConfig struct {
 
 	Sentinel *ActivityLogInvalidator `json:"sentinel,omitempty"`
 	TPM      *tpmrelay.Config        `json:"tpm,omitempty"`
+	Flash    *flash.Config           `json:"flash,omitempty"`
 
 	Limits ProcessPriorities `json:"limits"`
 	Jail   *Jail             `json:"jail,omitempty"` // nil runs QEMU as the guard's user, without a sandbox

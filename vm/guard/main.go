@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/vm/boottime"
+	"vmctl/vm/flash"
 	"vmctl/vm/tpmrelay"
 )
 
@@ -93,6 +94,10 @@ func startGuest(ctx context.Context, l *LaunchConfig, p *server, log *slog.Logge
 	if err != nil {
 		return nil, err
 	}
+	syncer, err := listenForFlash(l, log)
+	if err != nil {
+		return nil, err
+	}
 	if err := g.backstop.open(); err != nil {
 		log.Warn("the kernel does not enforce the lease; see `vmctl doctor`", "error", err)
 	}
@@ -108,7 +113,7 @@ func startGuest(ctx context.Context, l *LaunchConfig, p *server, log *slog.Logge
 	if _, err := g.armLeaseTimers(); err != nil {
 		return nil, fmt.Errorf("arm lease timer: %w", err)
 	}
-	bg.start(ctx, l.QMPSocket, sentinel, tpm)
+	bg.start(ctx, l.QMPSocket, sentinel, tpm, syncer)
 	if g.hardening, err = harden(); err != nil {
 		bg.logAsync(slog.LevelWarn, "guard is not fully protected: "+err.Error(), 0)
 	}
@@ -122,12 +127,22 @@ func listenForTPM(l *LaunchConfig, log *slog.Logger) (*tpmrelay.Relay, error) {
 	if l.TPM == nil {
 		return nil, nil
 	}
+	return tpmrelay.Listen(*l.TPM, l.qemuUser(), log)
+}
 
-	user := os.Getuid()
-	if l.Jail != nil {
-		user = l.Jail.User
+// listenForFlash returns nil for a QEMU that does not report its writes to a UEFI flash.
+func listenForFlash(l *LaunchConfig, log *slog.Logger) (*flash.Syncer, error) {
+	if l.Flash == nil {
+		return nil, nil
 	}
-	return tpmrelay.Listen(*l.TPM, user, log)
+	return flash.Listen(*l.Flash, l.qemuUser(), log)
+}
+
+func (l *LaunchConfig) qemuUser() int {
+	if l.Jail != nil {
+		return l.Jail.User
+	}
+	return os.Getuid()
 }
 
 // finish kills QEMU if it is still running, releases the loop's resources and returns the exit

@@ -44,6 +44,9 @@ type Export struct {
 	MergeReplies bool
 	// MaxRequest, if not 0, tells clients to split reads and writes into requests of at most this many bytes.
 	MaxRequest uint32
+	// Sequential runs each request on the connection's goroutine, and without an allocation. It needs MaxRequest, and closes
+	// the connection of a client that exceeds it.
+	Sequential bool
 	// OnConnect and OnDisconnect, if set, are called when a connection enters and leaves the transmission phase.
 	OnConnect, OnDisconnect func()
 }

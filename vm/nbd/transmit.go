@@ -30,13 +30,20 @@ type transmission struct {
 	limiter inFlightLimiter
 	out     replyWriter
 	tasks   sync.WaitGroup
+	buffer  []byte // for the payloads of a Sequential export
 }
 
 // transmit serves requests until the client disconnects or the connection fails, then waits for the
 // requests in flight.
 func transmit(conn net.Conn, export *exportState, agreed extensions) error {
-	conn = wire.WithRawSyscalls(conn)
-	t := &transmission{conn: conn, export: export, agreed: agreed, out: replyWriter{conn: conn}}
+	var buffer []byte
+	if export.Sequential {
+		buffer = make([]byte, export.MaxRequest)
+	} else {
+		conn = wire.WithRawSyscalls(conn) // which allocate
+	}
+
+	t := &transmission{conn: conn, export: export, agreed: agreed, out: replyWriter{conn: conn}, buffer: buffer}
 	t.async, _ = export.Device.(AsyncWriter)
 	t.limiter.init()
 	defer t.tasks.Wait()
@@ -82,6 +89,9 @@ func (t *transmission) accept(r request, in *bufio.Reader) error {
 	if r.kind == cmdRead && r.length <= maxRequest {
 		size = int(r.length)
 	}
+	if t.export.Sequential {
+		return t.runInPlace(r, in, size)
+	}
 	t.limiter.acquire(size)
 	buf := getBuffer(size)
 	if r.kind == cmdWrite {
@@ -96,6 +106,20 @@ func (t *transmission) accept(r request, in *bufio.Reader) error {
 		putBuffer(buf)
 		t.limiter.release(size)
 	})
+	return nil
+}
+
+// runInPlace reads and executes a request of a Sequential export, which needs a buffer of size bytes.
+func (t *transmission) runInPlace(r request, in *bufio.Reader, size int) error {
+	if size > len(t.buffer) {
+		return fmt.Errorf("nbd request of %d bytes: %w", size, errProtocol)
+	}
+
+	_, err := io.ReadFull(in, t.buffer[:r.payload()])
+	if err != nil {
+		return fmt.Errorf("read nbd write of %d bytes: %w", size, err)
+	}
+	t.run(r, t.buffer[:size])
 	return nil
 }
 

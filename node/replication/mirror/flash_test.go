@@ -16,7 +16,7 @@ func TestCommitInAFlashIsAFlush(t *testing.T) {
 			o.Disks[0].SyncFlash = func() error { localSyncs++; return nil }
 		})
 		flash := &device{r: g.owner}
-		sector := bytes.Repeat([]byte{erasedByte}, flashSectorSize)
+		sector := bytes.Repeat([]byte{0xff}, 512)
 
 		const state = 2
 		for _, step := range []struct {

@@ -50,7 +50,7 @@ type Disk struct {
 	RequestLog string
 	// DropsFUA is set if QEMU passes the guest's FUA writes on as ordinary ones. Each write then counts as a flush too.
 	DropsFUA bool
-	// SyncFlash is set for a flash, and makes its image on this host durable. Each commit then counts as a flush; see flash.go.
+	// SyncFlash is set for a flash, and makes its image on this host durable. Each commit then counts as a flush; see package flash.
 	SyncFlash func() error
 	// OpenLiveDisk opens the live disk for comparison. It is called once per link, and again after a
 	// failed read.

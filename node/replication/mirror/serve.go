@@ -9,6 +9,7 @@ import (
 	"os"
 	"sync"
 
+	"vmctl/vm/flash"
 	"vmctl/vm/nbd"
 )
 
@@ -163,7 +164,7 @@ func (r *Replicator) close() {
 type device struct {
 	r     *Replicator
 	index int
-	flash flashCommits
+	flash flash.Commits
 }
 
 func (d *device) Size() int64 { return d.r.opts.Disks[d.index].Size }
@@ -190,7 +191,7 @@ func (d *device) write(off, length int64, data []byte) error {
 // flushAfter returns what makes a write durable if it counts as a flush, and otherwise nil. It must see every write.
 func (d *device) flushAfter(off int64, data []byte) func() error {
 	switch {
-	case d.r.opts.Disks[d.index].SyncFlash != nil && d.flash.mayCommit(off, data):
+	case d.r.opts.Disks[d.index].SyncFlash != nil && d.flash.MayCommit(off, data):
 		return d.flushFlash
 	case d.r.mustWriteThrough(d.index):
 		return d.flushReplica
