@@ -140,7 +140,14 @@ func (rm *Removal) reportOrphanedFiles() {
 	}
 	files := []string{g.Layout.State}
 	for _, d := range g.State().LocalState().DiskFiles() {
-		files = append(files, d.Path)
+		files = append(files, disk.Describe(d.Path))
+	}
+	for _, path := range rm.secondary.FormerDiskFiles() {
+		if !rm.pools.IsShared(rm.pools.Of(path)) {
+			files = append(files, disk.Describe(path))
+		} else {
+			g.ReportSharedLeftover(path)
+		}
 	}
 	text := fmt.Sprintf("%s belongs to node %s, and this node has forgotten it; its files stay in %s until you delete them",
 		g.Name(), g.OwnerName(), strings.Join(files, ", "))
@@ -212,11 +219,17 @@ func (rm *Removal) deleteSharedDisks() (failures error) {
 		} else {
 			rm.report.Left = append(rm.report.Left, file)
 		}
+		if g.IsOwner() && !g.State().LocalState().DeletesShared { // the command's report may never arrive
+			rm.pools.ReportLeft(file.Path, fmt.Sprintf("delete it yourself, because the removal of %s was forced", g.Name()))
+		}
 	}
 	return failures
 }
 
 func (rm *Removal) removalFile(path, what string) model.RemovalFile {
+	if volume := disk.LogicalVolume(path); volume != "" {
+		what += ", in the logical volume " + volume
+	}
 	return model.RemovalFile{Node: rm.guest.NodeName(), Path: path, What: what}
 }
 

@@ -62,7 +62,14 @@ func (rd *RemovedDisks) DisposeOfDisk(ctx context.Context, op operation.Stored[o
 			file = files[op.Params.Disk]
 		}
 	}
-	if op.Params.DeletesFile && file.Path != "" && !slices.Contains(rd.allGuests.UsedDiskPaths(""), file.Path) {
+	isUnused := file.Path != "" && !slices.Contains(rd.allGuests.UsedDiskPaths(""), file.Path)
+	if isUnused && !op.Params.DeletesFile && rd.isSharedFile(file.Path) && !isKnownMissing(ctx, rd.pools, file.Path) {
+		_, err := rd.KeepDiskFile(op.Params.Disk, file) // only the operation still knows of a shared volume
+		if err != nil {
+			return err
+		}
+	}
+	if isUnused && op.Params.DeletesFile {
 		if err := g.DeleteDiskFile(file.Path); err != nil {
 			return err
 		}
@@ -85,7 +92,7 @@ func (rd *RemovedDisks) KeepDiskFile(diskName string, file vm.DiskFile) (text st
 	if err != nil {
 		return "", err
 	}
-	text = fmt.Sprintf("the data of disk %s of %s is kept in %s on node %s until you delete it", diskName, g.Name(), path, g.NodeName())
+	text = fmt.Sprintf("the data of disk %s of %s is kept in %s on node %s until you delete it", diskName, g.Name(), disk.Describe(path), g.NodeName())
 	rd.journal.Record(events.Info, "disk-removed", g.Name(), text)
 	rd.journal.Flush()
 	return text, nil

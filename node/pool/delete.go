@@ -62,13 +62,14 @@ func (m *Manager) Delete(ctx context.Context, path string) (left string, err err
 		}
 		left = "it will be deleted when its pool is back; " + problem
 	}
-	m.reportLeft(path, left)
+	m.ReportLeft(path, left)
 	return left, nil
 }
 
-func (m *Manager) reportLeft(path, why string) {
+// ReportLeft tells the user of a disk that stays behind.
+func (m *Manager) ReportLeft(path, why string) {
 	if m != nil {
-		m.onLeft(fmt.Sprintf("%s is not deleted: %s", path, why))
+		m.onLeft(fmt.Sprintf("%s is not deleted: %s", disk.Describe(path), why))
 	}
 }
 
@@ -91,7 +92,7 @@ func (m *Manager) DeleteDeferred(ctx context.Context, usedPaths func() []string)
 	for path, entry := range all {
 		name, pool := m.definitionOf(path)
 		if name == "" || pool.ID != entry.PoolID {
-			m.reportLeft(path, "delete it yourself, because its pool was removed or replaced")
+			m.ReportLeft(path, "delete it yourself, because its pool was removed or replaced")
 			err = errors.Join(err, m.deferred.Set(path, nil))
 		} else if _, checked := back[pool.ID]; !checked {
 			_, problem := m.Dir(ctx, name)
@@ -107,7 +108,7 @@ func (m *Manager) DeleteDeferred(ctx context.Context, usedPaths func() []string)
 			continue
 		}
 		if slices.Contains(usedPaths(), path) {
-			m.reportLeft(path, "a guest uses it now")
+			m.ReportLeft(path, "a guest uses it now")
 		} else if failed := removeDisk(path); failed != nil || m.Unreachable(ctx, path) != "" {
 			err = errors.Join(err, failed)
 			continue

@@ -117,6 +117,20 @@ func isRelocatedLink(path string) bool {
 	return err == nil && info.Mode()&os.ModeSymlink != 0 && strings.Contains(filepath.Base(path), relocatedInfix)
 }
 
+// FormerDiskFiles returns the files and volumes that hold the guest's data on this node besides its disks, and may be outside its
+// directory: diverged disks, and the leftovers of a move.
+func (s *Secondary) FormerDiskFiles() []string {
+	paths := slices.Clone(s.guest.State().LocalState().Unused)
+	links, _ := filepath.Glob(filepath.Join(s.guest.Layout.State, divergedDirPrefix+"*", "*"+relocatedInfix+"*")) // it fails only for a bad pattern
+	for _, link := range links {
+		target, err := os.Readlink(link)
+		if err == nil {
+			paths = append(paths, target)
+		}
+	}
+	return paths
+}
+
 // removeRelocated deletes the relocated disks and the files left over from relocations.
 func (s *Secondary) removeRelocated(local records.LocalState) (err error) {
 	for _, d := range local.Relocated {
@@ -125,6 +139,8 @@ func (s *Secondary) removeRelocated(local records.LocalState) (err error) {
 	for _, path := range local.Unused {
 		if local.DeletesShared && s.guest.State().Removed() || !s.host.Pools.IsShared(s.host.Pools.Of(path)) { // the owner may be using a shared volume
 			err = errors.Join(err, s.guest.DeleteDiskFile(path))
+		} else {
+			s.guest.ReportSharedLeftover(path)
 		}
 	}
 	return err

@@ -204,6 +204,14 @@ func (g *Guest) DeleteDiskFile(path string) error {
 	return err
 }
 
+// ReportSharedLeftover names a volume in a shared pool that this node forgets, because it cannot tell whether another uses it.
+func (g *Guest) ReportSharedLeftover(path string) {
+	if slices.ContainsFunc(g.Spec().SharedDisks(), func(d specs.Disk) bool { return g.DiskFile(d).Path == path }) {
+		return
+	}
+	g.host.Pools.ReportLeft(path, fmt.Sprintf("an interrupted operation may have left it; delete it unless `vmctl vm show %s` lists it", g.Name()))
+}
+
 // DeleteUnusedDiskFiles deletes the files left over from moving disks to other files: the old file
 // after a successful move, and the new file after a failed one. No move may be in progress.
 func (g *Guest) DeleteUnusedDiskFiles() (err error) {
@@ -233,8 +241,9 @@ func (g *Guest) DeleteUnusedDiskFiles() (err error) {
 		case slices.Contains(used, path):
 			done = append(done, path)
 			continue
-		case shared && !st.IsOwner():
-			g.Log.Warn("an interrupted operation may have left a volume in a shared pool; delete it unless `vmctl vm show` lists it", "path", path)
+		case shared && st.removed && st.local.DeletesShared:
+		case shared && (st.removed || !st.IsOwner()):
+			g.ReportSharedLeftover(path)
 			done = append(done, path)
 			continue
 		case shared && !st.HasLease():

@@ -183,6 +183,24 @@ func volumeName(link string) string {
 	return name
 }
 
+// LogicalVolume returns VG/LV for a disk of a thin pool, and otherwise "".
+func LogicalVolume(path string) string {
+	pool, isThin := thinPoolAt(filepath.Dir(path))
+	if !isThin || volumeName(path) == "" {
+		return ""
+	}
+	return pool.Group + "/" + volumeName(path)
+}
+
+// Describe names a disk for a user who is to delete it. Deleting the link of a thin volume would leave its data behind.
+func Describe(path string) string {
+	volume := LogicalVolume(path)
+	if volume == "" {
+		return path
+	}
+	return fmt.Sprintf("%s (a link to the logical volume %s)", path, volume)
+}
+
 // checkSize refuses a size that LVM would round up, because both copies of a disk must be equally large.
 func (p ThinPool) checkSize(ctx context.Context, size int64) error {
 	volumes, err := p.volumes(ctx)
