@@ -52,9 +52,8 @@ func (s *ImportSource) resolveDisk(d Disk) (_ disk.SourceImage, err error) {
 	if d.File, err = s.exactName(d); err != nil {
 		return disk.SourceImage{}, err
 	}
-	if device := s.findDevice(d.File); device != "" { // its guest may have written any header, so its format is not probed
-		file, err := disk.StatSourceDevice(device)
-		return disk.SourceImage{SourceImageFile: file, Format: "raw"}, err
+	if device := s.findDevice(d.File); device != "" {
+		return s.resolveDevice(d.File, device)
 	}
 	var chain []disk.SourceImageFile
 	for _, name := range d.BackingChain() {
@@ -72,6 +71,19 @@ func (s *ImportSource) resolveDisk(d Disk) (_ disk.SourceImage, err error) {
 		return source, fmt.Errorf("disk %s: %w", d.File, err)
 	}
 	return source, nil
+}
+
+// resolveDevice does not probe the format, because the device's guest may have written any header.
+func (s *ImportSource) resolveDevice(name, device string) (disk.SourceImage, error) {
+	if name != s.disk {
+		err := s.scope().CheckNoGuestDisk(device)
+		if err != nil {
+			return disk.SourceImage{}, fmt.Errorf("disk %s: %w", name, err)
+		}
+	}
+
+	file, err := disk.StatSourceDevice(device)
+	return disk.SourceImage{SourceImageFile: file, Format: "raw"}, err
 }
 
 // exactName returns the name under which a disk is looked up. Nothing tells which storage DiskDir is, so a volume with a namesake,

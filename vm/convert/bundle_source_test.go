@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"vmctl/store/needtest"
 	"vmctl/vm/disk"
 )
@@ -35,6 +37,9 @@ func TestWhatAnImportMayRead(t *testing.T) {
 		{flat, "a.vmdk", "", "a.vmdk", true},
 		{"key .vms/db.raw", "a.ovf", "", ".vms/db.raw", false},
 		{"key .vms/db.raw; gzip .vms/db.raw", "a.ovf", "", ".vms/db.raw.gz", false},
+		{"key state/vmctl.db; key state/removed/db.raw; cp a.ovf state/removed", "state/removed/a.ovf", "", "db.raw", false},
+		{"key state/vmctl.db; key state/removed/db.raw", "a.ovf", "state/removed", "db.raw", false},
+		{"key a/.vmctl-pool; key a/old/db.raw; cp a.ovf a/old", "a/old/a.ovf", "", "db.raw", false},
 		{"key keys/master", "a.ovf", "", "keys/master", false},
 		{"key private/db.raw; chmod 700 private", "a.ovf", "", "private/db.raw", false},
 		{"key private/db.raw; chmod 700 private", "a.ovf", "private", "private/db.raw", true},
@@ -59,5 +64,25 @@ func TestWhatAnImportMayRead(t *testing.T) {
 		if (err == nil) != test.isAccepted || (err != nil && !errors.Is(err, disk.ErrForeignFile)) {
 			t.Errorf("%+v: %v", test, err)
 		}
+	}
+}
+
+// TestDescriptionCannotNameTheVolumeOfAGuest has a guest that uses a former volume of Proxmox VE in place.
+func TestDescriptionCannotNameTheVolumeOfAGuest(t *testing.T) {
+	const withoutDriver = 120 // a major number for local use
+	dir, group := t.TempDir(), t.TempDir()
+	volume := filepath.Join(group, "vm-100-disk-0")
+	err := unix.Mknod(volume, unix.S_IFBLK|0o600, int(unix.Mkdev(withoutDriver, 0)))
+	needtest.That(t, err == nil, "the right to create device nodes")
+	shell(t, dir, "printf x >101.conf")
+
+	s, err := OpenImportSource(t.Context(), filepath.Join(dir, "101.conf"), group)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.GuestDisks = []string{volume}
+	_, err = s.ResolveDisk(Disk{File: "vm-100-disk-0"})
+	if !errors.Is(err, disk.ErrForeignFile) {
+		t.Errorf("got %v", err)
 	}
 }

@@ -85,16 +85,15 @@ func (s Scope) Check(path string) error {
 	if err != nil {
 		return err
 	}
-	guestDisk, err := FindSameFile(real, s.GuestDisks)
+	err = s.CheckNoGuestDisk(real)
 	if err != nil {
 		return err
 	}
 
 	switch {
-	case guestDisk != "":
-		return fmt.Errorf("%w: %q is the disk of a guest", ErrForeignFile, real)
-	case s.isManaged(real):
-		return fmt.Errorf("%w: %q is in vmctl's state directory or in a pool", ErrForeignFile, real)
+	case isManaged(real):
+		return fmt.Errorf("%w: %q is in vmctl's state directory or in a pool; if it does belong to the image, move both to a directory of your own",
+			ErrForeignFile, real)
 	case s.AllowsPublic && isPublic(real):
 		return nil
 	case !s.reaches(real):
@@ -109,17 +108,25 @@ func (s Scope) Check(path string) error {
 	return nil
 }
 
-// isManaged reports whether the way from the scope to a file passes a directory that vmctl has marked as its own.
-func (s Scope) isManaged(real string) bool {
-	for dir := filepath.Dir(real); s.Contains(dir); dir = filepath.Dir(dir) {
+// CheckNoGuestDisk is the part of Check that also applies to a block device, which is in no directory of the scope.
+func (s Scope) CheckNoGuestDisk(path string) error {
+	guestDisk, err := FindSameFile(path, s.GuestDisks)
+	if guestDisk != "" {
+		return fmt.Errorf("%w: %q is the disk of a guest", ErrForeignFile, path)
+	}
+	return err
+}
+
+// isManaged reports whether a file is below a directory that vmctl has marked as its own.
+func isManaged(real string) bool {
+	for dir := filepath.Dir(real); ; dir = filepath.Dir(dir) {
 		if !IsMissing(filepath.Join(dir, StateMarker)) || !IsMissing(filepath.Join(dir, PoolMarker)) {
 			return true
 		}
-		if dir == "/" {
-			break
+		if dir == filepath.Dir(dir) {
+			return false
 		}
 	}
-	return false
 }
 
 // isPublic reports whether every user can reach and read a file.

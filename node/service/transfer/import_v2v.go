@@ -57,6 +57,10 @@ func (c *importJob) inspect(ctx context.Context) (err error) {
 		return err
 	}
 	c.set.GuestDisks = c.Guests.UsedDiskPaths("")
+	for _, g := range c.Guests.List() {
+		c.set.GuestDisks = append(c.set.GuestDisks, g.Secondary.FormerDiskFiles()...)
+	}
+
 	descriptor, text, err := c.set.ReadVMDescription()
 	if err != nil {
 		return err
