@@ -223,7 +223,8 @@ func (p *planner) newDisk(ctx context.Context, d *guestDocument, v api.VM, curre
 	owner, err := p.agent.OnNode(ctx, v.Owner)
 	if err == nil {
 		protection := fields{"level": cmp.Or(d.Protection.Level, current.Protection.Level)} // the partner must know a protected disk's settings
-		_, err = owner.Preview(ctx, scratch, fields{"name": d.Name, "protection": protection, "disks": []fields{p.previewDisk(d.Header, disk)}})
+		disks := []fields{p.previewDisk(d.Header, disk)}
+		_, err = owner.Preview(ctx, scratch, fields{"name": d.Name, "protection": protection, "firmware": specs.FirmwareBIOS, "disks": disks})
 	}
 	if !p.accepted(d.Header, err) {
 		return Change{}

@@ -16,6 +16,7 @@ func TestNeedsUEFI(t *testing.T) {
 		"only UEFI":      {"EFI PART", []string{efiSystemPartition, linux}, true},
 		"also GRUB":      {"EFI PART", []string{efiSystemPartition, biosBootPartition}, false},
 		"also SYSLINUX":  {"EFI PART", []string{efiSystemPartition, legacyBootable}, false},
+		"also FreeBSD":   {"EFI PART", []string{efiSystemPartition, freeBSDBootPartition}, false},
 		"a disk of data": {"EFI PART", []string{linux}, false},
 		"no GPT":         {"", []string{efiSystemPartition}, false},
 	} {

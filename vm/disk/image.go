@@ -41,19 +41,25 @@ func InspectImage(ctx context.Context, tool QEMUImg, path string, guestDisks ...
 	return image, nil
 }
 
-func inspect(ctx context.Context, tool QEMUImg, path, format string, scope Scope) (Image, error) {
+// resolveInScope finds the files of an image on this host.
+func resolveInScope(path, format string, scope Scope) (SourceImage, error) {
 	if !filepath.IsAbs(path) {
-		return Image{}, errors.New("the path must be absolute")
+		return SourceImage{}, errors.New("the path must be absolute")
 	}
 	file, err := StatSourceImageFile(path)
 	if err != nil {
-		return Image{}, err
+		return SourceImage{}, err
 	}
 	source, err := ResolveSourceImage(file, format, nil, hostFiles{scope.Check})
 	if err != nil {
-		return Image{}, err
+		return SourceImage{}, err
 	}
-	if err := cmp.Or(scope.CheckParts(source), rejectImportOnlyFormats(source)); err != nil {
+	return source, cmp.Or(scope.CheckParts(source), rejectImportOnlyFormats(source))
+}
+
+func inspect(ctx context.Context, tool QEMUImg, path, format string, scope Scope) (Image, error) {
+	source, err := resolveInScope(path, format, scope)
+	if err != nil {
 		return Image{}, err
 	}
 	found, err := UntrustedImageConverter{Path: tool.Path}.CheckAndMeasure(ctx, source)

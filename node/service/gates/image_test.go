@@ -81,7 +81,7 @@ func TestReadingAnImage(t *testing.T) {
 		exempt: map[string]string{
 			"vm.InspectSourceImages":                            "it leads to the gate",
 			"node/service/storage.Service.checkReferences":      "it applies the gate",
-			"vm/disk.inspect":                                   "it applies the gate",
+			"vm/disk.resolveInScope":                            "it applies the gate",
 			"vm/convert.ImportSource.resolveDisk":               "it applies the gate",
 			"vm/disk.QEMUImg.referencedFiles":                   "it gives a tool the files of a disk that has passed",
 			"node/demo.inspectImage":                            "the demo then creates a guest",

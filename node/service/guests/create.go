@@ -434,9 +434,16 @@ func (c *Creator) store(ctx context.Context, g *guest.Guest, op *guest.Creation)
 func (c *Creator) CreateWithDefaults(
 	ctx context.Context, spec specs.Spec, skipAdmission bool, writeDisks func(context.Context, vm.Layout) error,
 ) (api.VM, error) {
+	spec, notes := c.withFirmwareForDisk(ctx, spec)
 	complete := c.topology.WithDefaultLevel(c.withNewGuestDefaults(spec))
 	opts := createOptions{fresh: true, force: skipAdmission, statedNICs: spec.NICs, hasDefaultLevel: complete.Protection.Level != spec.Protection.Level}
-	return c.create(ctx, complete, opts, writeDisks)
+
+	v, err := c.create(ctx, complete, opts, writeDisks)
+	if err != nil {
+		return v, err
+	}
+	v.Warnings = append(v.Warnings, notes...)
+	return v, nil
 }
 
 // CreateGuestFromExactSpec creates a cloned or restored guest, which keeps the hardware in spec. If

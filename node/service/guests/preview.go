@@ -97,6 +97,7 @@ func (c *Creator) previewNew(ctx context.Context, text []byte) (preview api.Spec
 		return preview, err
 	}
 
+	spec, _ = c.withFirmwareForDisk(ctx, spec)
 	protected := c.topology.WithDefaultLevel(spec)
 	preview, err = c.previewSpec(ctx, protected)
 	if err == nil || protected.Protection.Level == spec.Protection.Level {
