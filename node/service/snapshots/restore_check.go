@@ -21,6 +21,7 @@ type reversion struct {
 	resumes bool
 	changes []string // the differences from the guest's present spec
 	leaving []specs.Disk
+	notes   []string // what else the user must know
 }
 
 // CheckRevert fails if a guest cannot be reverted to a snapshot in any store. Call it before copying the snapshot's data.
@@ -52,6 +53,12 @@ func (r *Restorer) planReversion(ctx context.Context, g *guest.Guest, snap snaps
 		return to, stuckNICError("restore "+now.Name, snap.Name, spec, stuck[0]).
 			WithHint("Restore with --no-memory, which boots the guest on its present network, or accept the former NIC with --force.")
 	}
+	if resumes {
+		to.notes, err = checkResumedAddresses(snap.Name, snap.Spec, now, options.Force)
+		if err != nil {
+			return to, err
+		}
+	}
 	spec = withPresentSettings(spec, now, resumes)
 	spec = spec.WithSeedRevisedAfter(snap.Spec) // the restored disks have seen the snapshot's seed
 
@@ -72,7 +79,9 @@ func (r *Restorer) planReversion(ctx context.Context, g *guest.Guest, snap snaps
 	}
 
 	snap.Spec = spec
-	return reversion{target: snap, resumes: resumes, changes: describeChanges(now, spec, leaving), leaving: leaving}, nil
+	to.target, to.resumes = snap, resumes
+	to.changes, to.leaving = describeChanges(now, spec, leaving), leaving
+	return to, nil
 }
 
 // admit checks a reversion like any other change, and that the guest can start afterwards.
@@ -88,6 +97,10 @@ func (r *Restorer) admit(ctx context.Context, g *guest.Guest, to reversion, forc
 		warnings, err = r.power.SpecGate(r.hardware).Admit(ctx, guests.Proposal{Verb: "restore", Spec: spec, Guest: g, IsStored: true, Force: force})
 		if err != nil {
 			return nil, withRestoreHint(err)
+		}
+		err = r.checkFormerAddressesAreFree(now, to, force)
+		if err != nil {
+			return nil, err
 		}
 	}
 
@@ -142,5 +155,5 @@ func (to reversion) announcements(node string) (texts []string) {
 	for _, d := range to.leaving {
 		texts = append(texts, fmt.Sprintf("the data of disk %s is kept on node %s; `vmctl events --vm %s` names the file", d.Name, node, name))
 	}
-	return texts
+	return append(texts, to.notes...)
 }

@@ -84,8 +84,8 @@ func withPresentSettings(then, now specs.Spec, resumes bool) specs.Spec {
 }
 
 // restoredCloudInit keeps the present settings, so that a replaced key or password does not return. Addresses belong to the
-// networks, which stay too. If the guest had other NICs, they come from the snapshot when its memory uses them, or when a user's
-// network configuration names the present NICs.
+// networks, which stay too. They come from the snapshot when its memory uses them, so that the check for duplicates sees them,
+// or when a user's network configuration names other NICs than the snapshot's.
 func restoredCloudInit(then, now specs.Spec, resumes bool) *cloudinit.CloudInit {
 	if then.CloudInit == nil || now.CloudInit == nil { // the seed disk is hardware
 		return then.CloudInit
@@ -100,7 +100,7 @@ func restoredCloudInit(then, now specs.Spec, resumes bool) *cloudinit.CloudInit 
 	}
 
 	hasSameNICs := slices.EqualFunc(then.NICs, now.NICs, func(a, b specs.NIC) bool { return strings.EqualFold(a.MAC, b.MAC) })
-	if !hasSameNICs && (resumes || now.CloudInit.NetworkConfig != "") {
+	if (resumes && hasFormerAddresses(then.CloudInit, restored)) || (!hasSameNICs && now.CloudInit.NetworkConfig != "") {
 		restored.IP = then.CloudInit.IP
 		restored.Gateway = then.CloudInit.Gateway
 		restored.DNS = then.CloudInit.DNS

@@ -105,3 +105,57 @@ func TestCloneOfASnapshotHasThePresentKeys(t *testing.T) {
 		}
 	})
 }
+
+// withRenumberedGuest runs test with the stopped guest web, which had 10.0.0.5 on br0 in its snapshot first.
+func withRenumberedGuest(t *testing.T, change string, test func(*testing.T, *agenttest.Site)) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		clitest.MustRun(s.A, "vmctl vm create web --memory 64M --protection none --nic bridge=br0 --ip 10.0.0.5/24 --start")
+		clitest.MustRun(s.A, "vmctl snapshot create web first")
+		s.Must(s.A.Do("web", api.Kill))
+		clitest.MustRun(s.A, "vmctl vm set web "+change)
+		test(t, s)
+	})
+}
+
+func addressesOf(n *agenttest.Agent, name string) string {
+	return strings.Join(n.Guests.Get(n.Show(name).UUID).Spec().CloudInit.IP, " ")
+}
+
+func TestMemoryDoesNotBringAFormerAddressToAnotherVLAN(t *testing.T) {
+	for _, nics := range []string{"--nic bridge=br0,vlan=66", "--nic bridge=br0,vlan=66 --nic bridge=br1"} {
+		withRenumberedGuest(t, nics+" --ip 10.66.0.5/24", func(t *testing.T, s *agenttest.Site) {
+			_, err := s.A.Client.RestoreSnapshot(t.Context(), "web", "first", api.RestoreOptions{}, agenttest.IgnoreProgress)
+			s.A.WantRefusal(err, api.Unsafe, "--no-memory")
+
+			clitest.MustRun(s.A, "vmctl snapshot restore web first --no-memory")
+			if got := addressesOf(s.A, "web"); got != "10.66.0.5/24" {
+				t.Errorf("the guest has the addresses %q", got)
+			}
+		})
+	}
+}
+
+func TestResumedAddressIsCheckedAndNamed(t *testing.T) {
+	withRenumberedGuest(t, "--ip 10.0.0.6/24", func(t *testing.T, s *agenttest.Site) {
+		clitest.MustRun(s.A, "vmctl vm create heir --memory 64M --protection none --nic bridge=br0 --ip 10.0.0.5/24")
+		_, err := s.A.Client.RestoreSnapshot(t.Context(), "web", "first", api.RestoreOptions{}, agenttest.IgnoreProgress)
+		s.A.WantRefusal(err, api.Unsafe, "heir")
+
+		clitest.MustRun(s.A, "vmctl vm set heir --ip 10.0.0.7/24")
+		work, err := s.A.Client.RestoreSnapshot(t.Context(), "web", "first", api.RestoreOptions{}, agenttest.IgnoreProgress)
+		s.Must(err)
+		if addressesOf(s.A, "web") != "10.0.0.5/24" || !strings.Contains(fmt.Sprint(work.Warnings), "becomes 10.0.0.5/24") {
+			t.Errorf("the guest has the addresses %q, and the restore says %q", addressesOf(s.A, "web"), work.Warnings)
+		}
+	})
+}
+
+func TestResumingOnAnotherVLANIsAnnounced(t *testing.T) {
+	withRenumberedGuest(t, "--nic bridge=br0,vlan=66", func(t *testing.T, s *agenttest.Site) {
+		work, err := s.A.Client.RestoreSnapshot(t.Context(), "web", "first", api.RestoreOptions{}, agenttest.IgnoreProgress)
+		s.Must(err)
+		if !work.Resumed || !strings.Contains(fmt.Sprint(work.Warnings), "nic 0 stays on its present network") {
+			t.Errorf("got %+v", work)
+		}
+	})
+}
