@@ -451,9 +451,9 @@ func (g *SourceGuest) mergeBuses() {
 	g.Disks, g.BootDisk = disks, slices.Index(order, g.BootDisk)
 }
 
-// bootFrom sets the boot disk. It tries the given slots, such as scsi0, in order, and picks the
+// bootFrom sets the boot disk, and returns its slot. It tries the given slots, such as scsi0, in order, and picks the
 // first that has a disk.
-func (g *SourceGuest) bootFrom(slots ...string) {
+func (g *SourceGuest) bootFrom(slots ...string) string {
 	index := map[string]int{}
 	for i, d := range g.Disks {
 		index[d.Slot] = i
@@ -461,8 +461,17 @@ func (g *SourceGuest) bootFrom(slots ...string) {
 	for _, slot := range slots {
 		if i, ok := index[slot]; ok {
 			g.BootDisk = i
-			return
+			return slot
 		}
+	}
+	return ""
+}
+
+// omitBootDevices lists the devices of a boot order other than the boot disk, which is all that is imported of that order.
+func (g *SourceGuest) omitBootDevices(order []string, bootDisk string) {
+	others := slices.DeleteFunc(slices.Clone(order), func(name string) bool { return name == bootDisk || name == "" })
+	if len(others) > 0 {
+		g.OmittedFeatures = append(g.OmittedFeatures, fmt.Sprintf("booting from %.100s", strings.Join(others, " or ")))
 	}
 }
 

@@ -73,7 +73,7 @@ func TestParse(t *testing.T) {
 				{MAC: "bc:24:11:12:34:57", Network: "vmbr1", Trunk: "all", Model: "e1000", Slot: "net1"},
 			},
 			Description:     "the shop's web server",
-			OmittedFeatures: []string{omittedSockets, cd, omittedProxmoxFirewall, omittedSnapshots},
+			OmittedFeatures: []string{omittedSockets, cd, omittedProxmoxFirewall, "booting from net0", omittedSnapshots},
 			Board: Board{
 				TPM: true, Variables: Disk{File: "100/vm-100-disk-2.qcow2", Slot: "efidisk0"},
 				TPMState: Disk{File: "vm-100-disk-3", Slot: "tpmstate0", Format: "raw"},

@@ -144,6 +144,7 @@ func (g *SourceGuest) addLibvirtDisks(drives []*setting) error {
 	sortInGuestOrder(disks)
 
 	first := 0
+	var bootable []string
 	for i, d := range disks {
 		file := d.take("source/@file", "source/@dev", "source/@volume")
 		if file == "" {
@@ -153,7 +154,11 @@ func (g *SourceGuest) addLibvirtDisks(drives []*setting) error {
 		if d.at("encryption") != nil || d.at("source/encryption") != nil {
 			return fmt.Errorf("%w: disk %.80q is encrypted by its host: decrypt it with \"qemu-img convert\" first", errBadDescription, file)
 		}
-		if order := parseCount(d.take("boot/@order")); order > 0 && (first == 0 || order < first) {
+		order := parseCount(d.take("boot/@order"))
+		if order > 0 {
+			bootable = append(bootable, d.peek("target/@dev"))
+		}
+		if order > 0 && (first == 0 || order < first) {
 			g.BootDisk, first = i, order
 		}
 
@@ -163,6 +168,9 @@ func (g *SourceGuest) addLibvirtDisks(drives []*setting) error {
 			disk.Format = "raw"
 		}
 		g.Disks = append(g.Disks, disk)
+	}
+	if len(bootable) > 1 {
+		g.omitBootDevices(bootable, g.Disks[g.BootDisk].Slot)
 	}
 	return nil
 }

@@ -291,11 +291,17 @@ func (e ovfEnvelope) addDisks(g *SourceGuest, items, bootOrder []*setting) error
 		positions[ovfID(a.item)] = i
 	}
 
+	var bootable []int
 	for _, b := range bootOrder { // VMware only
 		if i, ok := positions[b.peek("@instanceId")]; ok && b.peek("@type") == "disk" {
-			g.BootDisk = i
-			break
+			bootable = append(bootable, i)
 		}
+	}
+	if len(bootable) > 0 {
+		g.BootDisk = bootable[0]
+	}
+	if len(bootable) > 1 {
+		g.omitBootDevices([]string{"a second disk"}, "")
 	}
 	return nil
 }

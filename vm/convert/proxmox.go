@@ -142,8 +142,16 @@ func readProxmox(conf *setting) (g SourceGuest, err error) {
 	}
 
 	g.addProxmoxBoard(conf, volumes)
-	g.bootFrom(append(strings.Split(conf.take("boot/order"), ";"), conf.peek("bootdisk"))...)
+	g.addProxmoxBootOrder(conf)
 	return g, nil
+}
+
+func (g *SourceGuest) addProxmoxBootOrder(conf *setting) {
+	order := strings.Split(conf.take("boot/order"), ";")
+	bootDisk := g.bootFrom(append(order, conf.peek("bootdisk"))...)
+
+	order = slices.DeleteFunc(order, func(name string) bool { return conf.peek(name+"/media") == "cdrom" }) // the drive is listed itself
+	g.omitBootDevices(order, bootDisk)
 }
 
 func (g *SourceGuest) addProxmoxSize(conf *setting) error {

@@ -35,6 +35,32 @@ func TestUnreadableNumbersAreRefused(t *testing.T) {
 	}
 }
 
+func TestRestOfABootOrderIsListed(t *testing.T) {
+	const devices = "\nscsi0: a\nscsi1: b\nide2: none,media=cdrom\nnet0: virtio,bridge=br0"
+	libvirtDisk := func(name string, order int) string {
+		return fmt.Sprintf(`<disk><source file="%s"/><target dev="%[1]s"/><boot order="%d"/></disk>`, name, order)
+	}
+
+	for _, test := range []struct{ file, text, want string }{
+		{"1.conf", "boot: order=ide2;scsi1" + devices, ""},
+		{"1.conf", "boot: order=net0" + devices, "booting from net0"},
+		{"1.conf", "boot: order=net0;scsi1;ide2;scsi0" + devices, "booting from net0 or scsi0"},
+		{"1.conf", "boot: ncd" + devices, "booting from the network"},
+		{"a.xml", "<domain><vcpu>1</vcpu><devices>" + libvirtDisk("vda", 2) + libvirtDisk("vdb", 1) + "</devices></domain>", "booting from vda"},
+	} {
+		g, err := ParseVMDescription(test.file, []byte(test.text))
+		got := ""
+		for _, phrase := range g.OmittedFeatures {
+			if strings.HasPrefix(phrase, "booting") {
+				got += phrase
+			}
+		}
+		if err != nil || got != test.want {
+			t.Errorf("%q lists %q, want %q: %v", test.text, got, test.want, err)
+		}
+	}
+}
+
 func TestProxmoxTemplateOnTwoStorages(t *testing.T) {
 	g, err := ParseVMDescription("1.conf", []byte("cores: 1\ntemplate: 1\nballoon: 512\ntags: a\nscsi0: ssd:base-1-disk-0\nscsi1: hdd:base-1-disk-0"))
 	if err != nil || !g.IsTemplate || g.Disks[0].File == g.Disks[1].File || fmt.Sprint(g.OmittedFeatures, g.Tags) != "["+omittedBalloon+"] [a]" {

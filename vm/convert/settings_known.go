@@ -200,7 +200,7 @@ var knownSettings = []knownSetting{
 	{reason: layout, under: "proxmox", keys: "scsihw machine machine.type vga=std|qxl|cirrus|vmware|virtio vga.memory"},
 	{reason: tuning, under: proxmoxDrives, keys: "aio cache discard iothread queues ssd detect_zeroes"},
 	{reason: tuning, under: "proxmox", keys: "net0.queues agent.fstrim_cloned_disks"},
-	{reason: sameHere, under: "proxmox", keys: "arch=x86_64 agent=0|1 agent.enabled agent.type=virtio rng0 kvm=1 acpi=1 reboot=1 boot=c|cd|dc|cdn|dcn"},
+	{reason: sameHere, under: "proxmox", keys: "arch=x86_64 agent=0|1 agent.enabled agent.type=virtio rng0 kvm=1 acpi=1 reboot=1 boot=c|cd|dc"},
 	{reason: sameHere, under: proxmoxDrives, keys: "media=disk backup=1 replicate=1"},
 	{reason: turnedOff, under: "proxmox", keys: `numa=0 balloon=0 onboot=0 template=0 protection=0 tablet=0 vmgenid=0 cpulimit=0 hotplug=0
 		net0.firewall=0 net0.link_down=0 efidisk0.pre-enrolled-keys=0`},
@@ -227,6 +227,7 @@ var knownSettings = []knownSetting{
 	{omitted: omittedDiskLimit, under: proxmoxDrives, keys: `bps bps_rd bps_wr mbps mbps_rd mbps_wr mbps_max mbps_rd_max mbps_wr_max
 		iops iops_rd iops_wr iops_max iops_rd_max iops_wr_max`},
 	{omitted: "its pending changes", under: "proxmox", keys: "[pending]"},
+	{omitted: "booting from the network", under: "proxmox", keys: "boot=n|cn|nc|dn|nd|cdn|cnd|dcn|dnc|ncd|ndc"},
 	{omitted: "autostart with the host", under: "proxmox", keys: "onboot"},
 	{omitted: "its start order", under: "proxmox", keys: "startup"},
 	{omitted: "a hook script", under: "proxmox", keys: "hookscript"},

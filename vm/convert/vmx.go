@@ -92,7 +92,9 @@ func readVMX(vmx *setting) (g SourceGuest, err error) {
 	}
 
 	// Without an explicit boot order, assume that the guest was installed on VMware's default controller.
-	g.bootFrom(append(parse.List(strings.ToLower(vmx.take("bios/hddorder"))), "scsi0:0", "nvme0:0")...)
+	order := parse.List(strings.ToLower(vmx.take("bios/hddorder")))
+	bootDisk := g.bootFrom(append(order, "scsi0:0", "nvme0:0")...)
+	g.omitBootDevices(order, bootDisk)
 	for _, d := range g.Disks {
 		if vmxDelta.MatchString(d.File) {
 			g.OmittedFeatures = append(g.OmittedFeatures, omittedSnapshots)
