@@ -92,7 +92,7 @@ func (s *Secondary) standBy(ctx context.Context) {
 	for _, changed := s.guest.Watch(); s.guest.IsBystander() && ctx.Err() == nil; _, changed = s.guest.Watch() {
 		s.RecheckHostPrerequisites()
 		s.discardUnneededCopy()
-		s.guest.DisposeOfRemovedTPM(s.host.Journal)
+		s.disposeOfTPMState()
 		awaitChange(ctx, changed, nil)
 	}
 }
@@ -138,7 +138,7 @@ func (s *Secondary) holdReplica(ctx context.Context) {
 		}
 		s.refreshRecoveryPoint(ctx)
 		s.discardUnneededCopy()
-		s.guest.DisposeOfRemovedTPM(s.host.Journal)
+		s.disposeOfTPMState()
 		holdsNothing := current.Replica() == nil && current.ReplicaRecoveryPoint().To == "" && current.StandbyStatus().State != model.StandbyReady
 		if s.guest.IsBystander() && holdsNothing {
 			return

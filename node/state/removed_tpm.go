@@ -11,14 +11,22 @@ import (
 // DisposeOfRemovedTPM deletes this node's copy of swtpm's state if the guest has no TPM any more, because it holds the TPM's secrets.
 // A state with changes that never reached the TPM's disk is kept, like that disk. After a failure, the next call tries again.
 func (g *Guest) DisposeOfRemovedTPM(journal *events.Journal) {
-	dir := string(g.Layout.TPMStateDir())
-	if g.Spec().HasTPM() || disk.IsMissing(dir) {
+	if g.Spec().HasTPM() || disk.IsMissing(string(g.Layout.TPMStateDir())) {
 		return
 	}
 
-	err := g.keepUnsavedTPMState(journal)
+	g.DeleteTPMState(journal, true)
+}
+
+// DeleteTPMState deletes this node's copy of swtpm's state, and logs a failure. With keepsUnsaved, a state with changes that never
+// reached the TPM's disk is moved out of the guest's directory instead.
+func (g *Guest) DeleteTPMState(journal *events.Journal, keepsUnsaved bool) {
+	var err error
+	if keepsUnsaved {
+		err = g.keepUnsavedTPMState(journal)
+	}
 	if err == nil {
-		err = os.RemoveAll(dir)
+		err = os.RemoveAll(string(g.Layout.TPMStateDir()))
 	}
 	if err != nil {
 		g.Log.Warn("cannot delete the files of the guest's former TPM; will retry", "error", err)

@@ -53,3 +53,39 @@ func TestRemovedTPMLeavesOnlyWhatIsKept(t *testing.T) {
 		})
 	}
 }
+
+func TestTPMStateGoesWithTheDisks(t *testing.T) {
+	needtest.Programs(t, "swtpm")
+	for _, test := range []struct {
+		level, command string
+		hosts          int
+		left           string // the host that loses its disks
+	}{
+		{specs.ProtectNone, "vmctl migrate web --to b", 2, "a"},
+		{specs.ProtectRestart, "vmctl vm set web --protection none", 2, "b"},
+		{specs.ProtectRestart, "vmctl vm set web --replica-on c", 3, "b"},
+	} {
+		agenttest.WithSite(t, test.hosts, func(t *testing.T, s *agenttest.Site) {
+			spec := agenttest.LargeSpec("web", test.level)
+			spec.TPM = new(true)
+			if test.hosts > 2 {
+				spec.Protection.ReplicaOn = "b"
+			}
+			id := s.A.MustCreate(spec)
+			time.Sleep(10 * time.Second)
+
+			left := map[string]*agenttest.Agent{"a": s.A, "b": s.B}[test.left]
+			dir := leaveTPMState(left, id, "secret", "secret")
+			time.Sleep(10 * time.Second)
+			if disk.IsMissing(dir) {
+				t.Fatalf("node %s has lost the state before %s", test.left, test.command)
+			}
+
+			clitest.MustRun(s.A, test.command)
+			time.Sleep(time.Minute)
+			if !disk.IsMissing(dir) {
+				t.Errorf("%s leaves %s", test.command, dir)
+			}
+		})
+	}
+}
