@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -53,8 +54,13 @@ func cloudInitFields(c *cli.Context) (map[string]any, error) {
 		}
 	}
 	if c.IsSet("ssh-key") {
-		var keys []string
-		for _, from := range c.StringSlice("ssh-key") {
+		files := c.StringSlice("ssh-key")
+		if c.Command.Name == "set" && slices.Equal(files, []string{""}) {
+			files = nil
+		}
+
+		keys := []string{}
+		for _, from := range files {
 			found, err := readPublicKeys(from)
 			if err != nil {
 				return nil, api.Errorf(api.Usage, "--ssh-key: %v", err)
@@ -95,6 +101,9 @@ func cloudInitFields(c *cli.Context) (map[string]any, error) {
 // readPublicKeys returns the SSH public keys for one --ssh-key value, which is either the name of a
 // file with keys or a public key itself.
 func readPublicKeys(from string) (keys []string, err error) {
+	if from == "" {
+		return nil, errors.New("it is empty; name a file with a public key")
+	}
 	if cloudinit.CheckSSHKey(from) == nil {
 		return []string{from}, nil
 	}

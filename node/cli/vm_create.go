@@ -125,7 +125,7 @@ func vmSetCommand() *cli.Command {
 		Description: `Only the settings that you give are changed, and they apply immediately. Limits can be changed
 while the guest runs, as can CPUs and memory up to --max-cpus and --max-memory. For other
 hardware, stop the guest first, or store the change for its next start with --pending. See also
-'vmctl vm disk' and 'vmctl vm nic'. To clear --after or --append, pass an empty value ('').
+'vmctl vm disk' and 'vmctl vm nic'. An empty value ('') clears a setting, such as --ssh-key.
 
 --nic can be repeated, and replaces all NICs of the guest; 'vmctl vm nic set' changes only one.
 Separate its options with commas:

@@ -325,7 +325,7 @@ func checkSpecFlags(c *cli.Context) error {
 	for _, flag := range specFlags(false) {
 		name := flag.Names()[0]
 		_, isBool := flag.(*cli.BoolFlag)
-		clears := slices.Contains(strings.Fields("kernel initrd append cloud-init network-config gateway boot description replica-on host-label"), name)
+		clears := slices.Contains(strings.Fields("kernel initrd append user password cloud-init network-config gateway boot description replica-on host-label"), name)
 		if !c.IsSet(name) || isBool || (clears || plainFlags[name].clearable) && c.Command.Name == "set" {
 			continue
 		}

@@ -119,6 +119,8 @@ func TestRemovedLoginsAreRevoked(t *testing.T) {
 		"a key":      {first, &CloudInit{User: "anna", SSHKeys: []string{key}, Password: hash}, map[string]string{"anna": key + "\n"}, ""},
 		"a password": {first, &CloudInit{User: "anna", SSHKeys: first.SSHKeys}, nil, "-e anna:*\n"},
 		"a user":     {first, &CloudInit{User: "ben", SSHKeys: first.SSHKeys, Password: hash}, map[string]string{"anna": ""}, "-e anna:*\n"},
+		"all keys":   {first, &CloudInit{User: "anna", Password: hash}, map[string]string{"anna": ""}, ""},
+		"all logins": {first, &CloudInit{}, map[string]string{"anna": ""}, "-e anna:*\n"},
 		"a key beside user data": {
 			&CloudInit{User: "anna", SSHKeys: first.SSHKeys, UserData: own, Revision: 1},
 			&CloudInit{User: "anna", SSHKeys: []string{other}, UserData: own}, map[string]string{"anna": other + "\n"}, "",

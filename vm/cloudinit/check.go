@@ -42,7 +42,7 @@ func (c *CloudInit) Check(nicCount int) (problems []string) {
 		add("user is missing: name the user who logs in with that key or password")
 	}
 	if c.User != "" && len(c.SSHKeys) == 0 && c.Password == "" && c.UserData == "" {
-		add("user %s cannot log in: give a key or a password", c.User)
+		add("user %s cannot log in: give a key or a password, or no user (--user '' removes it)", c.User)
 	}
 	size := 0
 	for _, key := range c.SSHKeys {
