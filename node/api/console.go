@@ -37,6 +37,7 @@ type ConsoleOptions struct {
 	Listen      string `json:"listen,omitempty"`
 	Certificate string `json:"certificate,omitempty"` // Certificate and Key are paths of PEM files
 	Key         string `json:"key,omitempty"`
+	SelfSigned  bool   `json:"self_signed,omitempty"` // go back to the self-signed certificate
 }
 
 // ConsoleLink is a single-use link that logs an administrator in to the web console.

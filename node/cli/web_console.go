@@ -29,7 +29,10 @@ func webConsoleCommand() *cli.Command {
 			Name: "enable", Usage: "enable the web console on this node and print a one-time login link", Action: webConsoleAction(webConsoleEnable),
 			Flags: []cli.Flag{
 				&cli.StringFlag{Name: "listen", Usage: "listen on `ADDRESS` and port", DefaultText: "unchanged, or :7443"},
-				&cli.StringFlag{Name: "certificate", Usage: "PEM `FILE` with the certificate and its chain", DefaultText: "self-signed"},
+				&cli.StringFlag{
+					Name: "certificate", Usage: "PEM `FILE` with the certificate and its chain; '' for a self-signed one",
+					DefaultText: "unchanged, or self-signed",
+				},
 				&cli.StringFlag{Name: "key", Usage: "PEM `FILE` with the certificate's private key"},
 			},
 		},
@@ -69,6 +72,7 @@ func webConsoleAction(do func(*cli.Context, api.AccessClient) error, arguments .
 func webConsoleEnable(c *cli.Context, gate api.AccessClient) error {
 	link, err := gate.Enable(c.Context, api.ConsoleOptions{
 		Listen: c.String("listen"), Certificate: absPath(c.String("certificate")), Key: absPath(c.String("key")),
+		SelfSigned: c.IsSet("certificate") && c.String("certificate") == "",
 	})
 	if err != nil {
 		return err

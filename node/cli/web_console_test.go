@@ -87,6 +87,13 @@ func TestWebConsoleEnable(t *testing.T) {
 	if received := <-k.options; received != (api.ConsoleOptions{Listen: ":8443", Certificate: filepath.Join(cwd, "site.pem")}) {
 		t.Errorf("requested %+v", received)
 	}
+
+	if got := run("enable --certificate=", ""); got.err != nil {
+		t.Fatalf("%+v", got)
+	}
+	if received := <-k.options; received != (api.ConsoleOptions{SelfSigned: true}) {
+		t.Errorf("requested %+v", received)
+	}
 }
 
 func TestWebConsoleAccounts(t *testing.T) {

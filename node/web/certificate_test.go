@@ -69,6 +69,25 @@ func newIdleServer(t *testing.T) (s *Server, alarm func() string) {
 	}
 }
 
+func TestWayBackToTheSelfSignedCertificate(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
+		s, _ := newIdleServer(t)
+		fingerprint := func(options api.ConsoleOptions) string {
+			link, err := s.Enable(t.Context(), options)
+			must(t, err)
+			return link.Fingerprint
+		}
+
+		selfSigned := fingerprint(api.ConsoleOptions{})
+		if fingerprint(userCertificate(t)) == selfSigned || fingerprint(api.ConsoleOptions{}) == selfSigned {
+			t.Fatal("the user's certificate is not served")
+		}
+		if fingerprint(api.ConsoleOptions{SelfSigned: true}) != selfSigned || fingerprint(api.ConsoleOptions{}) != selfSigned {
+			t.Error("the user's certificate is still served")
+		}
+	})
+}
+
 func TestExpiringCertificateRaisesTheAlarm(t *testing.T) {
 	bubbletest.Test(t, func(t *testing.T) {
 		s, alarm := newIdleServer(t)

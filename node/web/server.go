@@ -150,9 +150,13 @@ func (s *Server) Enable(_ context.Context, options api.ConsoleOptions) (link api
 	}
 	options.Listen = cmp.Or(options.Listen, previous.Listen, defaultListen)
 	namesCertificate := options.Certificate+options.Key != ""
-	if !namesCertificate {
+	if namesCertificate && options.SelfSigned {
+		return link, api.Errorf(api.Usage, "enable the console: a self-signed certificate needs no file; leave out --key")
+	}
+	if !namesCertificate && !options.SelfSigned {
 		options.Certificate, options.Key = previous.Certificate, previous.Key
 	}
+	options.SelfSigned = false // the absence of files says that
 	_, port, err := net.SplitHostPort(options.Listen)
 	if err != nil || port == "" || port == "0" {
 		return link, api.Errorf(api.Usage, "enable the console: listen %q: use ADDRESS:PORT, or :PORT", options.Listen)
