@@ -18,7 +18,7 @@ func platformFlags(change bool) []cli.Flag {
 			Name: "os", Usage: "guest `SYSTEM`: linux, or windows (UEFI, Secure Boot, TPM, SATA, e1000e, display, 4G)",
 			DefaultText: "linux", Hidden: change,
 		},
-		&cli.StringFlag{Name: "firmware", Usage: "firmware `KIND`: bios or uefi", DefaultText: ifElse(change, "unchanged", "bios")},
+		&cli.StringFlag{Name: "firmware", Usage: "firmware `KIND`: bios or uefi", DefaultText: ifElse(change, "unchanged", "bios, or uefi if its disk needs it")},
 		&cli.BoolFlag{Name: "secure-boot", Usage: "use UEFI with Secure Boot", DisableDefaultText: true},
 		&cli.BoolFlag{Name: "tpm", Usage: "add a TPM 2.0 device", DisableDefaultText: true},
 		&cli.BoolFlag{Name: "generation-id", Usage: "add a VM generation ID, which tells the guest of a rollback", DisableDefaultText: true},
