@@ -26,7 +26,7 @@ type specScene struct {
 
 const (
 	plainSpec = `{name: web, memory: 64M, guest_agent: false, protection: {level: restart}, autostart: true,
-		nics: [{bridge: br0, mac: "52:54:00:00:00:01"}], cloud_init: {ip: [10.0.0.1/24]}}`
+		nics: [{bridge: br0, mac: "52:54:00:00:00:01"}], cloud_init: {ip: [10.0.0.1/24], network_config: ""}}`
 	contestedNIC = `nics: [{bridge: br0, mac: "52:54:00:00:00:09"}]`
 )
 
@@ -101,7 +101,8 @@ const (
 	getsOwnAddresses  = "a clone gets addresses of its own"
 )
 
-var restoringWays = []string{"import", "snapshot restore", "backup restore", "backup restore of a removed guest", "dr promote", "dr failback"}
+// restoringWays have no other address to offer. A guest that is restored in place could boot with its present one.
+var restoringWays = []string{"import", "backup restore of a removed guest", "dr promote", "dr failback"}
 
 // exceptWays excepts the named ways from a guard of IP addresses, and those that set no such address.
 func exceptWays(names []string, why string) map[string]string {
@@ -155,7 +156,8 @@ var specGuards = []guard[*specScene]{
 				s.T.Errorf("got %v and %q, want a warning with %q", outcome, c.output, c.says)
 			}
 		},
-		except: exceptWays([]string{"create", "set", "pending change", "apply", "clone"}, "it restores nothing"),
+		except: exceptWays([]string{"create", "set", "pending change", "apply", "clone", "snapshot restore", "backup restore"},
+			"it can do with another address"),
 	},
 	{
 		name: "memory",
@@ -305,7 +307,7 @@ func TestSpecGate(t *testing.T) {
 	gate[*specScene]{
 		primitives: []string{
 			// These give a guest its spec. The records that are updated in place are all named r.
-			"r.Spec=", "r.Spec.Name=", "storeSpec", "Restorer.Restore", "NewGuestAtEpoch", "NewGuestFromFiles",
+			"r.Spec=", "r.Spec.Name=", "r.SetSpec", "storeSpec", "Restorer.Restore", "NewGuestAtEpoch", "NewGuestFromFiles",
 			// These are the gate and its checks, of which there must be no copies.
 			"Proposal", "CheckClusterConstraints", "CheckAddresses", "CheckRestoredAddresses", "CheckMACs", "sharedIPs", "checkLockedDisksStay",
 		},
@@ -325,6 +327,7 @@ func TestSpecGate(t *testing.T) {
 			"node/service/snapshots.Cloner.startFromMemory":   "the guest keeps the spec with which it has just been created",
 			"node/replication.localImages.RecordDiskSize":     "it notes the size that a disk has",
 			"node/service/migration.migrationJob.reserveLive": "it changes only the level, and only for the migration",
+			"node/records.Guest.SetSpec":                      "it stores nothing",
 			"node/guest.Manager.NewGuest":                     "it stores nothing",
 		},
 	}.run(t)

@@ -45,6 +45,8 @@ type Proposal struct {
 	IsStored bool
 	IsClone  bool // it is stored, but its addresses are new
 	Force    bool // a duplicate address and a lack of failover capacity only give warnings
+	// HasOtherAddresses says that a restored guest could keep its present IP addresses instead, so that a duplicate is refused.
+	HasOtherAddresses bool
 }
 
 // old returns the spec that is replaced, or nil.
@@ -110,7 +112,7 @@ func (gate SpecGate) Admit(ctx context.Context, p Proposal) (warnings []string, 
 	}
 
 	checkAddresses := cluster.CheckAddresses
-	if p.isRestore() {
+	if p.isRestore() && !p.HasOtherAddresses {
 		checkAddresses = cluster.CheckRestoredAddresses
 	}
 	addresses, err := checkAddresses(p.Verb, spec, old, p.Force)

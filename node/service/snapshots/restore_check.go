@@ -94,13 +94,11 @@ func (r *Restorer) admit(ctx context.Context, g *guest.Guest, to reversion, forc
 			return nil, err
 		}
 
-		warnings, err = r.power.SpecGate(r.hardware).Admit(ctx, guests.Proposal{Verb: "restore", Spec: spec, Guest: g, IsStored: true, Force: force})
+		proposal := guests.Proposal{Verb: "restore", Spec: spec, Guest: g, IsStored: true, Force: force}
+		proposal.HasOtherAddresses = to.resumes && hasFormerAddresses(spec.CloudInit, now.CloudInit)
+		warnings, err = r.power.SpecGate(r.hardware).Admit(ctx, proposal)
 		if err != nil {
-			return nil, withRestoreHint(err)
-		}
-		err = r.checkFormerAddressesAreFree(now, to, force)
-		if err != nil {
-			return nil, err
+			return nil, withRestoreHint(err, proposal.HasOtherAddresses)
 		}
 	}
 
@@ -114,12 +112,17 @@ func (r *Restorer) admit(ctx context.Context, g *guest.Guest, to reversion, forc
 }
 
 // withRestoreHint replaces the advice to edit a spec, which the user cannot do with that of a snapshot.
-func withRestoreHint(err error) error {
+func withRestoreHint(err error, hasOtherAddresses bool) error {
 	refusal := api.AsError(err)
 	if refusal.Code != api.Unsafe {
 		return err
 	}
-	return refusal.WithHint("Nothing was changed. Restore it as a new guest instead, or accept this with --force.")
+
+	hint := "Nothing was changed. Restore it as a new guest instead, or accept this with --force."
+	if hasOtherAddresses {
+		hint += " With --no-memory, it boots with its present IP addresses."
+	}
+	return refusal.WithHint("%s", hint)
 }
 
 // checkStartsAfterwards makes the checks of a start now, because a refusal at the end would leave the restore half done.

@@ -11,8 +11,6 @@ import (
 
 // Resumed memory goes on using the addresses that it had, while its NICs stay on their present networks.
 
-const bootInsteadHint = "Restore with --no-memory, which boots the guest with its present addresses."
-
 // hasFormerAddresses reports whether cloud-init has given a guest addresses that it no longer gives it.
 func hasFormerAddresses(then, now *cloudinit.CloudInit) bool {
 	if then == nil || now == nil {
@@ -46,7 +44,7 @@ func checkResumedAddresses(snapshotName string, then, now specs.Spec, force bool
 	moved := movedNICs(then, now)
 	if len(moved) > 0 && hasFormerAddresses(then.CloudInit, now.CloudInit) && !force {
 		return nil, api.Errorf(api.Unsafe, "restore %s: the memory of snapshot %s would use its former addresses on the present network of nic %d",
-			now.Name, snapshotName, moved[0]).WithHint(bootInsteadHint)
+			now.Name, snapshotName, moved[0]).WithHint("Restore with --no-memory, which boots the guest with its present addresses.")
 	}
 
 	for _, i := range moved {
@@ -54,19 +52,4 @@ func checkResumedAddresses(snapshotName string, then, now specs.Spec, force bool
 		warnings = append(warnings, warning)
 	}
 	return warnings, nil
-}
-
-// checkFormerAddressesAreFree refuses to resume memory whose address another guest has got since. Any other restore only warns of a
-// duplicate address, because it has no other to offer.
-func (r *Restorer) checkFormerAddressesAreFree(now specs.Spec, to reversion, force bool) error {
-	spec := to.target.Spec
-	if !to.resumes || !hasFormerAddresses(spec.CloudInit, now.CloudInit) {
-		return nil
-	}
-
-	_, err := r.capacity.Input().CheckAddresses("restore", spec, &now, force)
-	if err != nil {
-		return api.AsError(err).WithHint(bootInsteadHint)
-	}
-	return nil
 }
