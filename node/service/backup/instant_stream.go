@@ -18,6 +18,7 @@ import (
 	"vmctl/snapshot/repository"
 	"vmctl/vm"
 	"vmctl/vm/nbd"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -165,8 +166,9 @@ func streamDisks(ctx context.Context, g *guest.Guest, stream func(_ context.Cont
 	for _, d := range disks {
 		totalSize += d.Size
 	}
-	for i, d := range disks {
-		err := stream(ctx, i, func(done, total int64) {
+	for _, d := range disks {
+		index := slices.IndexFunc(g.Spec().Disks, func(other specs.Disk) bool { return other.Name == d.Name })
+		err := stream(ctx, index, func(done, total int64) {
 			part := float64(done) / float64(max(total, 1)) * float64(d.Size)
 			g.SetInstantRestoreProgress((float64(before) + part) / float64(max(totalSize, 1)))
 		})

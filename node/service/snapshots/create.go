@@ -345,7 +345,7 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, op *guest.Creation
 		v, err = c.creator.CreateGuestFromExactSpec(ctx, spec, skipAdmission, write)
 		v.Warnings = append(v.Warnings, "the disks were copied before the start, because this host's QEMU can lose commits to a SATA disk that is being streamed")
 	} else {
-		v, err = c.createWithOverlays(ctx, spec, skipAdmission)
+		v, err = c.createWithOverlays(ctx, storedSnapshot{Snapshot: snap, store: store}, spec, skipAdmission)
 	}
 	if err == nil {
 		c.adoptDiskIDs(v.UUID, snap.Record)
@@ -358,19 +358,29 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, op *guest.Creation
 	return v, err
 }
 
-// createWithOverlays creates a guest whose disks are empty qcow2 overlays of its instant restore's exports.
-func (c *Cloner) createWithOverlays(ctx context.Context, spec specs.Spec, skipAdmission bool) (api.VM, error) {
+// createWithOverlays creates a guest whose disks are empty qcow2 overlays of its instant restore's exports. The UEFI flash is
+// copied instead: firmware never flushes, so QEMU would keep the overlay's metadata in memory, and a power cut would lose variables.
+func (c *Cloner) createWithOverlays(ctx context.Context, snap storedSnapshot, spec specs.Spec, skipAdmission bool) (api.VM, error) {
 	var preallocated []string
 	for i, d := range spec.Disks {
+		if d.Bus == specs.BusFirmware {
+			continue
+		}
 		if d.Preallocate {
 			preallocated = append(preallocated, d.Name)
 		}
 		spec.Disks[i].Format, spec.Disks[i].Preallocate = specs.FormatQcow2, false
 	}
 	v, err := c.creator.CreateGuestFromExactSpec(ctx, spec, skipAdmission, func(ctx context.Context, l vm.Layout) error {
-		for _, d := range spec.Disks {
+		for i, d := range spec.Disks {
 			path := l.DiskFile(d, false).Path
-			if err := c.qemuImg.SetNBDBacking(ctx, path, l.InstantRestoreNBDSocket(), d.Name); err != nil {
+			var err error
+			if d.Bus == specs.BusFirmware {
+				err = fillDisk(ctx, snap, snap.Disks[i], path, func(int) {})
+			} else {
+				err = c.qemuImg.SetNBDBacking(ctx, path, l.InstantRestoreNBDSocket(), d.Name)
+			}
+			if err != nil {
 				return err
 			}
 		}

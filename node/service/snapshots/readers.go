@@ -24,8 +24,11 @@ func StreamFrom(snap snapshot.Snapshot, storeName string) *records.InstantRestor
 	if snap.Spec.Recovery.Failback == specs.FailbackWhenSynced {
 		from.Failback = specs.FailbackWhenSynced
 	}
+	flash, _ := snap.Spec.FirmwareDisk()
 	for _, d := range snap.Disks {
-		from.Disks = append(from.Disks, records.DiskSize{Name: d.Name, Size: d.Size})
+		if d.Name != flash.Name { // see createWithOverlays
+			from.Disks = append(from.Disks, records.DiskSize{Name: d.Name, Size: d.Size})
+		}
 	}
 	return &from
 }

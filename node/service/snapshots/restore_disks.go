@@ -234,15 +234,21 @@ func fillDisks(ctx context.Context, snap storedSnapshot, files []records.Relocat
 		})
 	})()
 	for i, d := range snap.Disks {
-		file, err := disk.OpenWriter(ctx, files[i].Path)
+		err := fillDisk(ctx, snap, d, files[i].Path, func(n int) { done.Add(int64(n)) })
 		if err != nil {
-			return err
-		}
-		err = snap.store.RestoreDisk(ctx, snap.Key, d.Name, snapshot.LimitRestoreTargetSize(file, d.Size), func(n int) { done.Add(int64(n)) })
-		if err = errors.Join(err, file.Close()); err != nil {
 			return err
 		}
 	}
 	work.DoneBytes = done.Load()
 	return nil
+}
+
+func fillDisk(ctx context.Context, snap storedSnapshot, d snapshot.Disk, path string, onWritten func(n int)) error {
+	file, err := disk.OpenWriter(ctx, path)
+	if err != nil {
+		return err
+	}
+
+	err = snap.store.RestoreDisk(ctx, snap.Key, d.Name, snapshot.LimitRestoreTargetSize(file, d.Size), onWritten)
+	return errors.Join(err, file.Close())
 }
