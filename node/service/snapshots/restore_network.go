@@ -44,7 +44,7 @@ func checkResumedAddresses(snapshotName string, then, now specs.Spec, force bool
 	moved := movedNICs(then, now)
 	if len(moved) > 0 && hasFormerAddresses(then.CloudInit, now.CloudInit) && !force {
 		return nil, api.Errorf(api.Unsafe, "restore %s: the memory of snapshot %s would use its former addresses on the present network of nic %d",
-			now.Name, snapshotName, moved[0]).WithHint("Restore with --no-memory, which boots the guest with its present addresses.")
+			now.Name, snapshotName, moved[0]).WithHint("Restore with --no-memory, which boots the guest instead.")
 	}
 
 	for _, i := range moved {
