@@ -93,6 +93,8 @@ func addrAndToken(c *cli.Context, kind transport.OneTimeTokenKind) (addr, token 
 	}
 	if _, err := transport.ParseOneTimeToken(addr, kind); err == nil && !c.IsSet("token") { // the token alone, as an argument
 		addr, token = "", addr
+	} else if addr != "" && !c.IsSet("token") && isKnownWithoutToken(c, kind) {
+		return addr, "", nil
 	} else if token, err = requiredFlag(c, "token"); err != nil {
 		return "", "", err
 	}
@@ -100,6 +102,15 @@ func addrAndToken(c *cli.Context, kind transport.OneTimeTokenKind) (addr, token 
 		return "", "", usageErrorf(c, "%v", err)
 	}
 	return addr, token, nil
+}
+
+// isKnownWithoutToken reports whether the node has a member, or a witness, whose key it would recognize at a new address.
+func isKnownWithoutToken(c *cli.Context, kind transport.OneTimeTokenKind) bool {
+	cluster, err := agentClient(c).Cluster(c.Context)
+	if kind == transport.WitnessToken {
+		return err == nil && cluster.Witness != nil
+	}
+	return err == nil && len(cluster.Members) > 1
 }
 
 func clusterJoin(c *cli.Context) error {

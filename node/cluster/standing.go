@@ -167,9 +167,14 @@ func refusalCode(err error) string {
 func (m *Members) Probe(ctx context.Context, voter string) error {
 	record, _ := m.MembershipAndTLSIdentity()
 	if w, ok := record.Witness(ha.NodeID(voter)); ok {
-		return m.probe(ctx, transport.DialTarget{Name: w.ID, Addr: w.Addr, Fingerprint: w.Fingerprint}, vote.PurposeSweep)
+		return m.ProbeWitness(ctx, w)
 	}
 	return m.ProbeAt(ctx, voter, m.AddrOf(voter))
+}
+
+// ProbeWitness is like Probe for a witness at the address in w.
+func (m *Members) ProbeWitness(ctx context.Context, w Witness) error {
+	return m.probe(ctx, transport.DialTarget{Name: w.ID, Addr: w.Addr, Fingerprint: w.Fingerprint}, vote.PurposeSweep)
 }
 
 // ProbeAt is like Probe for a node at the given address.

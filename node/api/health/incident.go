@@ -75,7 +75,7 @@ func hostIncident(s api.Status, host api.Member, failovers []api.Failover, now t
 		}
 	}
 
-	incident.Next = slices.Concat(stepsForGuests(s, incident, host, silence), stepsForProtection(s, incident, host, silence))
+	incident.Next = slices.Concat(stepsForIsolation(s, host), stepsForGuests(s, incident, host, silence), stepsForProtection(s, incident, host, silence))
 	return incident
 }
 

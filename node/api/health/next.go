@@ -15,6 +15,18 @@ func step(kind, format string, args ...any) api.NextStep {
 	return api.NextStep{Kind: kind, Text: fmt.Sprintf(format, args...)}
 }
 
+// stepsForIsolation keeps a user from promoting guests that still run. If even the witness is silent, the cause is probably here.
+func stepsForIsolation(s api.Status, host api.Member) []api.NextStep {
+	isHeard := func(m api.Member) bool { return m.Reachable && m.Name != s.Cluster.Self }
+	witness := s.Cluster.Witness
+	hasThirdVote := witness != nil || len(s.Cluster.Members) > 2
+	if host.Revoked || !hasThirdVote || (witness != nil && witness.Reachable) || slices.ContainsFunc(s.Cluster.Members, isHeard) {
+		return nil
+	}
+	return []api.NextStep{step(api.NextInvestigate,
+		"Nobody answers this host, so check its network. If %s is no longer at %s, run `vmctl cluster join NEW-ADDRESS:PORT`.", host.Name, host.Addr)}
+}
+
 // stepsForGuests says how the guests that an incident has stopped will run again.
 func stepsForGuests(s api.Status, incident api.Incident, host api.Member, silence time.Duration) []api.NextStep {
 	var needsOperator bool

@@ -6,8 +6,12 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
+	"strings"
 	"syscall"
 	"time"
+
+	"vmctl/node/transport"
 )
 
 // network carries streams between processes, without delay or a limit. Like TCP, it delivers data once a cut link is back, and
@@ -15,17 +19,31 @@ import (
 type network struct {
 	listeners map[string]*listener // by address or path
 	cutLinks  map[[2]*machine]bool
+	subnets   []string // see Site.SetSubnets
 	conns     map[*conn]bool
 	changed   chan struct{} // closed and replaced when a link or a host comes back
 	lastPort  int
 }
 
 func newNetwork() network {
-	return network{listeners: map[string]*listener{}, cutLinks: map[[2]*machine]bool{}, conns: map[*conn]bool{}, changed: make(chan struct{})}
+	return network{
+		listeners: map[string]*listener{}, cutLinks: map[[2]*machine]bool{}, conns: map[*conn]bool{}, changed: make(chan struct{}),
+		subnets: []string{""},
+	}
 }
 
 func (n *network) isConnected(from, to *machine) bool {
 	return from.hasPower && to.hasPower && !n.cutLinks[[2]*machine{from, to}]
+}
+
+// SetSubnets gives all hosts an address in each of these subnets, and in no other. Host a is "a" in the subnet "", which a site
+// begins with, and "a.new" in the subnet "new". A witness listens on all of its addresses.
+func (s *Site) SetSubnets(subnets ...string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.note("the subnets are %q", subnets)
+	s.network.subnets = subnets
+	s.network.onRepair()
 }
 
 func (n *network) onRepair() {
@@ -108,14 +126,19 @@ func (s sockets) connect(addr string) (_ *conn, changed <-chan struct{}, _ error
 		return nil, nil, errDead
 	}
 
+	var subnet string
 	if !s.areLocal {
 		name, _, _ := net.SplitHostPort(addr)
+		name, subnet, _ = strings.Cut(name, ".")
 		target := s.site.machines[name]
 		if target == nil {
 			return nil, nil, syscall.EHOSTUNREACH
 		}
-		if !n.isConnected(s.machine, target) {
+		if !n.isConnected(s.machine, target) || !slices.Contains(n.subnets, subnet) {
 			return nil, n.changed, nil
+		}
+		if strings.HasSuffix(addr, ":"+transport.WitnessPort) {
+			addr = target.witnessAddr()
 		}
 	}
 	l := n.listeners[addr]
@@ -125,8 +148,8 @@ func (s sockets) connect(addr string) (_ *conn, changed <-chan struct{}, _ error
 
 	n.lastPort++
 	own := address{fmt.Sprint(s.machine.name, ":", n.lastPort), s.process}
-	client := &conn{local: own, remote: l.addr, isLocal: s.areLocal, wake: make(chan struct{}, 1)}
-	server := &conn{local: l.addr, remote: own, isLocal: s.areLocal, wake: make(chan struct{}, 1), other: client}
+	client := &conn{local: own, remote: l.addr, isLocal: s.areLocal, subnet: subnet, wake: make(chan struct{}, 1)}
+	server := &conn{local: l.addr, remote: own, isLocal: s.areLocal, subnet: subnet, wake: make(chan struct{}, 1), other: client}
 	client.other = server
 	n.conns[client] = true
 	n.conns[server] = true
@@ -175,6 +198,7 @@ func (l *listener) close() {
 type conn struct {
 	local, remote address
 	isLocal       bool
+	subnet        string
 	other         *conn
 	wake          chan struct{} // for the reader; capacity 1
 
@@ -201,7 +225,8 @@ func (c *conn) wakeReader() {
 func (c *conn) transmit() {
 	n := &c.site().network
 	isPending := len(c.unsent) > 0 || c.isClosed
-	if !isPending || (!c.isLocal && !n.isConnected(c.local.process.machine, c.remote.process.machine)) {
+	hasLink := n.isConnected(c.local.process.machine, c.remote.process.machine) && slices.Contains(n.subnets, c.subnet)
+	if !isPending || (!c.isLocal && !hasLink) {
 		return
 	}
 

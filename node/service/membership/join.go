@@ -76,6 +76,9 @@ func (s *Service) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	if err = cmp.Or(err, transport.CheckAddr(addr, transport.NodePort)); err != nil {
 		return api.Cluster{}, api.Errorf(api.Usage, "join: %v", err)
 	}
+	if token == "" && s.Peers.Any() {
+		return s.reconnect(ctx, addr)
+	}
 	if members := s.Peers.Members; members.Gate().Standing().IsFinal() || members.IsSelfExpelled() {
 		err = s.Leave(ctx)
 	} else if len(s.Peers.Reachable()) < len(s.Peers.Names()) {

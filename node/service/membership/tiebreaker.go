@@ -211,6 +211,9 @@ func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) 
 	if id == nil {
 		return api.Witness{}, cluster.NotInClusterError("add a witness")
 	}
+	if witnessToken == "" && addr != "" {
+		return t.followWitness(ctx, addr)
+	}
 	token, err := transport.ParseOneTimeToken(witnessToken, transport.WitnessToken)
 	if err != nil {
 		return api.Witness{}, api.Errorf(api.Usage, "%v", err)
@@ -232,12 +235,7 @@ func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) 
 			"`vmctl witness token` on the machine with that address prints its token.")
 	}
 	witness := cluster.Witness{ID: transport.WitnessID(token.Fingerprint), Name: reply.Witness, Addr: addr, Fingerprint: token.Fingerprint}
-	if err := t.Peers.Members.SetWitness(witness); err != nil {
-		return api.Witness{}, err
-	}
-	t.Peers.SyncAll(ctx) // the other nodes need the address before they use the witness
-	value := clusterSetting{Mode: ha.ModeWitness, Witness: ha.NodeID(witness.ID), WitnessAddr: addr}
-	if err := t.change(ctx, "add a witness", settingTiebreaker, value); err != nil {
+	if err := t.useWitness(ctx, witness); err != nil {
 		return api.Witness{}, err
 	}
 	role := "is now the tiebreaker"
@@ -245,6 +243,52 @@ func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) 
 		role = "now casts the third vote of a pair when no node can"
 	}
 	t.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s at %s %s", witness.Name, addr, role))
+	return api.Witness{Name: witness.Name, Addr: addr, Reachable: true}, nil
+}
+
+func (t *Tiebreaker) useWitness(ctx context.Context, witness cluster.Witness) error {
+	err := t.Peers.Members.SetWitness(witness)
+	if err != nil {
+		return err
+	}
+
+	t.Peers.SyncAll(ctx) // the other nodes need the address before they use the witness
+	value := clusterSetting{Mode: ha.ModeWitness, Witness: ha.NodeID(witness.ID), WitnessAddr: witness.Addr}
+	return t.change(ctx, "add a witness", settingTiebreaker, value)
+}
+
+// followWitness stores a new address of the cluster's witness. Its key identifies it, and the tiebreaker stays the same.
+func (t *Tiebreaker) followWitness(ctx context.Context, addr string) (api.Witness, error) {
+	const tokenHint = "For another witness, add --token with what `vmctl witness token` prints there."
+	err := transport.CheckAddr(addr, transport.WitnessPort)
+	if err != nil {
+		return api.Witness{}, api.Errorf(api.Usage, "add a witness: %v", err)
+	}
+
+	id, err := currentWitness(ctx, t.Peers.Members, t.core)
+	if err != nil {
+		return api.Witness{}, err
+	}
+	record, _ := t.Peers.Members.MembershipAndTLSIdentity()
+	witness, isKnown := record.Witness(ha.NodeID(id))
+	if !isKnown {
+		return api.Witness{}, api.Errorf(api.Usage, "add a witness: the token is missing").WithHint(tokenHint)
+	}
+
+	witness.Addr = addr
+	err = t.Peers.Members.ProbeWitness(ctx, witness)
+	if err != nil {
+		return api.Witness{}, api.Errorf(api.Unreachable, "add a witness: the witness %s does not answer at %s: %v", witness.Name, addr, err).WithHint(tokenHint)
+	}
+	err = t.Peers.CheckSettingsWritable(ctx)
+	if err == nil {
+		err = t.useWitness(ctx, witness)
+	}
+	if err != nil {
+		return api.Witness{}, err
+	}
+
+	t.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s is now at %s", witness.Name, addr))
 	return api.Witness{Name: witness.Name, Addr: addr, Reachable: true}, nil
 }
 
