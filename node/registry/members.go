@@ -259,6 +259,10 @@ func (r *Registry) handOverLeadership(ctx context.Context, roster *records.Roste
 // HasMovedMember reports whether the host of a member has another address now, and etcd does not work at the former one.
 func (r *Registry) HasMovedMember(ctx context.Context, addrOf func(node string) string) bool {
 	roster := r.Cluster.Roster()
+	if !roster.IsActive() { // this node may leave the cluster at any time
+		return false
+	}
+
 	problem, _ := r.Health()
 	return slices.ContainsFunc(roster.Etcd, func(m records.EtcdMember) bool {
 		if !roster.Has(m.Node) || roster.IsOfFormerHost(m) || m.Learner || m.Addr == addrOf(m.Node) {
