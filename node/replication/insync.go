@@ -19,7 +19,7 @@ type syncMarker struct {
 		ReplicaNode() string
 	}
 	status interface {
-		setStopReason(reason string) (before string)
+		setStopReason(reason string)
 	}
 	eligibility interface {
 		markOutdated(ctx context.Context) error

@@ -4,6 +4,10 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"net"
+	"os"
+	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -48,6 +52,36 @@ func newTestPrimary(t *testing.T) *testPrimary {
 }
 
 var errDisk = errors.New("the peer's disk is full")
+
+// Calls to a host that is off end now with a timeout, now with "no route to host".
+func TestLostPartnerIsReportedOnce(t *testing.T) {
+	s := newTestPrimary(t)
+	want := func(count int) {
+		t.Helper()
+		got := strings.Count(strings.Join(s.test.EventFixture.Notified, " "), "replication-lost")
+		if got != count {
+			t.Errorf("%d events, want %d", got, count)
+		}
+	}
+
+	for range 10 {
+		s.onReplicationLost(&net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded})
+		s.onReplicationLost(&net.OpError{Op: "dial", Err: syscall.EHOSTUNREACH})
+		s.onReplicationLost(errors.New("the handshake has timed out"))
+	}
+	want(1)
+
+	s.test.Peers.Reachable = true
+	for range 10 {
+		s.onReplicationLost(errDisk)
+		s.onReplicationLost(errors.New("its pool is missing"))
+	}
+	want(3)
+
+	s.setStopReason("")
+	s.onReplicationLost(errDisk)
+	want(4)
+}
 
 // TestBeginAttemptClearsStaleReason checks that a connection error is shown while the peer is
 // unreachable but not during a resync, whereas a disk resize remains the reason.

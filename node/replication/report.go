@@ -25,29 +25,55 @@ type statusReporter struct {
 
 	mu         sync.Mutex
 	stopReason string // why replication last stopped; cleared when the replica is in sync again
+	// reported holds the causes that have had their event since the replica was last in sync.
+	reported map[string]bool
 }
 
 func (s *statusReporter) onReplicationLost(err error) {
 	partner := s.guest.DescribePartner()
 	reason := "the connection to " + partner + " was lost"
+	isUnreachable := !s.host.Peers.IsReachable(s.partner.ReplicaNode())
 	if dial, ok := errors.AsType[*net.OpError](err); ok && dial.Op == "dial" {
+		isUnreachable = true
 		reason = fmt.Sprintf("%s cannot be reached at %v (%v)", partner, dial.Addr, cmp.Or(errors.Unwrap(dial.Err), dial.Err))
 	} else if err != nil {
 		reason = events.JoinLines(err.Error())
 	}
-	before := s.setStopReason(reason)
+	s.setStopReason(reason)
 	s.guest.SetReplicationPhaseOutdated(reason)
-	if withoutNumbers(before) != withoutNumbers(reason) {
+	if s.isNews(reason, isUnreachable) {
 		s.host.Journal.Record(events.Warning, "replication-lost", s.guest.Name(), "replication to "+partner+" has stopped: "+reason)
 	}
 }
 
-// setStopReason records why replication stopped and returns the previous reason.
-func (s *statusReporter) setStopReason(reason string) (before string) {
+// maxReportedCauses limits the events about one interruption of the replication.
+const maxReportedCauses = 16
+
+// isNews reports whether a reason deserves an event. The errors of the calls to a host that is off vary at random, and all mean the same.
+func (s *statusReporter) isNews(reason string, isUnreachable bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	before, s.stopReason = s.stopReason, reason
-	return before
+
+	cause := withoutNumbers(reason)
+	if s.reported[cause] || len(s.reported) >= maxReportedCauses || (isUnreachable && len(s.reported) > 0) {
+		return false
+	}
+	if s.reported == nil {
+		s.reported = map[string]bool{}
+	}
+	s.reported[cause] = true
+	return true
+}
+
+// setStopReason records why replication stopped, or with "" that the replica is in sync.
+func (s *statusReporter) setStopReason(reason string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	s.stopReason = reason
+	if reason == "" {
+		s.reported = nil
+	}
 }
 
 // lastStopReason returns why replication last stopped, or "" if the replica has been in sync since.
