@@ -180,7 +180,10 @@ func (a *arguments) describe(before *arguments) string {
 		case before == nil && empty && f.path != "on": // clients also send unset options, so omit empty values; but on=false turns a setting off
 		case f.secret:
 			list = append(list, f.path+"="+redact.Mask)
-		case before == nil || before.get(f.path) == "":
+		case before == nil:
+			shown := inCommandWords(f)
+			list = append(list, shown.path+"="+quote(shown.value))
+		case before.get(f.path) == "":
 			list = append(list, f.path+"="+quote(f.value))
 		case before.get(f.path) != f.value:
 			list = append(list, f.path+"="+quote(f.value)+" (was "+quote(before.get(f.path))+")")

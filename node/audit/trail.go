@@ -101,13 +101,14 @@ func (t *Trail) handler(next http.Handler, identify func(*http.Request) origin) 
 type call struct {
 	origin
 	method, path string
+	name         string   // stands for both in the message, unless it is empty
 	guests       []string // names of the affected guests
 	changes      string
 	forced       bool
 }
 
 func (c call) String() string {
-	text := c.method + " " + c.path
+	text := cmp.Or(c.name, c.method+" "+c.path)
 	if c.forced {
 		text += ", forced"
 	}
@@ -118,6 +119,9 @@ func (c call) String() string {
 }
 
 func (c call) detail(more ...string) []string {
+	if c.name != "" {
+		more = append(more, "call", c.name)
+	}
 	return slices.Concat(c.origin.detail(), []string{"method", c.method, "path", c.path, "changes", c.changes, "forced", strconv.FormatBool(c.forced)}, more)
 }
 
@@ -170,7 +174,7 @@ func (t *Trail) serve(w http.ResponseWriter, r *http.Request, route api.Route, w
 }
 
 func (t *Trail) describe(r *http.Request, who origin, args *arguments) call {
-	c := call{origin: who, method: r.Method, path: sanitize(r.URL.EscapedPath(), maxValueLen), forced: args.forced}
+	c := call{origin: who, method: r.Method, path: sanitize(r.URL.EscapedPath(), maxValueLen), name: nameOfCall(r), forced: args.forced}
 	names := []string{r.PathValue("vm"), args.get("vm"), args.get("as")}
 	if r.Pattern == "POST /v1/vms" || r.Pattern == "POST /v1/import" ||
 		strings.HasSuffix(r.Pattern, "/clone") || strings.Contains(r.Pattern, "/unregistered/") {

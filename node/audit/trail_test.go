@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -104,7 +105,11 @@ func TestEveryRoute(t *testing.T) {
 			}
 			for i, e := range j.events {
 				forced := route.Fields()["force"]
-				if e.kind != kinds[i] || e.guest != guest || !strings.Contains(e.message, "root (sudo user anna)") || !strings.Contains(e.message, call) ||
+				words := cmp.Or(targetCalls[route.Pattern], call)
+				if e.detail["method"]+" "+e.detail["path"] != call || strings.Contains(e.message, "/places") {
+					t.Errorf("%s, status %d: %+v", call, status, e)
+				}
+				if e.kind != kinds[i] || e.guest != guest || !strings.Contains(e.message, "root (sudo user anna)") || !strings.Contains(e.message, words) ||
 					e.detail["sudo_user"] != "anna" || e.detail["forwarded_by"] != "b" || e.detail["forced"] != fmt.Sprint(forced) ||
 					strings.Contains(e.message, ", forced") != forced || strings.Contains(fmt.Sprint(e), "hunter2") {
 					t.Errorf("%s, status %d: %+v", call, status, e)
@@ -124,7 +129,9 @@ func TestChangesAreDescribed(t *testing.T) {
 		{"POST /v1/node/maintenance", `{"on": false}`, "", ": on=false"},
 		{"DELETE /v1/vms/web/disks/d1?delete=true", "", "web", "/disks/d1: delete=true"},
 		{"POST /v1/vms/web/snapshots/s/clone", `{"name": "copy"}`, "web copy", ": name=copy"},
-		{"PUT /v1/backup/places/nas/plan", `{"vm": "web", "keep": {"last": 3}}`, "web", ": vm=web keep.last=3"},
+		{"PUT /v1/backup/places/nas/plan", `{"vm": "web", "keep": {"last": 3}}`, "web", ": set a schedule of the backup target nas: vm=web keep.last=3"},
+		{"POST /v1/vms/web/backup", `{"place": "nas"}`, "web", "/backup: target=nas"},
+		{"POST /v1/accounts", `{"name": "anna", "role": "administer"}`, "", ": name=anna role=admin"},
 		{"POST /v1/vms/web/snapshots", `{"description": "a\n\u001b[2J\/b force=true"}`, "web", `: description="a �[2J/b force=true"`},
 	} {
 		trail, j := newTrail()

@@ -2,6 +2,7 @@ package web
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"io"
 	"net/http"
@@ -81,7 +82,8 @@ func (r redactor) redactEvent(event map[string]any) {
 		event["message"] = hiddenDetails
 		delete(event, "detail")
 	case method != "" && !r.role.May(roleOfCall(method, path)):
-		call := method + " " + path
+		name, _ := detail["call"].(string)
+		call := cmp.Or(name, method+" "+path)
 		subject, _, found := strings.Cut(message, call)
 		if event["message"], detail["changes"] = subject+call, ""; !found {
 			event["message"] = hiddenDetails
