@@ -20,6 +20,7 @@ var layers = []string{
 	"node/cli node/e2e",
 	"packaging node/demo node/nodetest",
 	"node node/witness node/apply",
+	"node/service/recorder",
 	"node/monitor node/service/agenttest node/service/attachments node/service/backup node/service/dr " +
 		"node/service/selfcheck node/service/transfer node/service/upgrades",
 	"node/service/components node/service/snapshots",
@@ -38,8 +39,9 @@ var layers = []string{
 	"node/state",
 	"node/audit node/backupconfig node/cluster node/fence node/hostnet node/offsite node/remote node/systemd",
 	"node/vote node/registry",
-	"node/events node/lease node/admission node/clock node/doctor node/drives node/pool node/metrics node/support node/unlock node/web",
+	"node/events node/history node/lease node/admission node/clock node/doctor node/drives node/pool node/metrics node/support node/unlock node/web",
 	"node/api node/records node/task node/transport",
+	"node/availability",
 	"migrate node/model node/operation node/throttle node/upgrade",
 	"node/replication/checkpoint",
 	"node/replication/mirror node/replication/replica",

@@ -102,6 +102,9 @@ type Config struct {
 	KeptCopies string        `yaml:"kept-copies"`
 	KeptFor    time.Duration `yaml:"kept-for"`
 
+	// HistoryFor is how long this host keeps the site's audit log and the facts for reports. Zero means history.DefaultMaxAge.
+	HistoryFor time.Duration `yaml:"history-for"`
+
 	// Mistake explains why the agent ignores all or part of its config file. It is empty if the
 	// file is fully in effect.
 	Mistake string         `yaml:"-"`
@@ -158,6 +161,9 @@ func parseConfig(path string, data []byte) (Config, error) {
 
 // check fills in defaults and rejects invalid settings.
 func (c *Config) check() error {
+	if c.HistoryFor != 0 && c.HistoryFor < 24*time.Hour { // a number without a unit is seconds
+		return api.Errorf(api.Usage, "history-for %v: use a day or more, such as 400d", c.HistoryFor)
+	}
 	if c.Name == "" {
 		host, err := os.Hostname()
 		if err != nil {

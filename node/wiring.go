@@ -39,6 +39,7 @@ import (
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/membership"
 	"vmctl/node/service/migration"
+	"vmctl/node/service/recorder"
 	"vmctl/node/service/selfcheck"
 	"vmctl/node/service/site"
 	"vmctl/node/service/snapshots"
@@ -91,6 +92,7 @@ func (n *Node) wire(ctx context.Context) (err error) {
 	for _, step := range []func(context.Context, *parts) error{
 		n.wireEvents, n.wireCluster, n.wirePlatform, n.wireGuests, n.wireNetworks, n.wireHost,
 		n.wireMembership, n.wireCommands, n.wireBackups, n.wireOtherSites, n.wireMonitoring, n.wireUpgrades, n.wireSite,
+		n.wireHistory,
 	} {
 		if err := step(ctx, &p); err != nil {
 			return err
@@ -476,6 +478,15 @@ func (n *Node) wireMonitoring(_ context.Context, p *parts) error {
 	if n.config.Metrics != "" {
 		n.runService((&metrics.Server{Addr: n.config.Metrics, Source: usage.WithCachedStats(), Alarm: n.alarm("metrics"), Log: n.log}).Run)
 	}
+	return nil
+}
+
+// wireHistory builds what records the site's history, and reports from it.
+func (n *Node) wireHistory(context.Context, *parts) error {
+	history := recorder.New(n.base, n.config.HistoryFor, n.status.IsProtected)
+	n.backend.History = history
+	n.handlers[recorder.ConnPurpose] = history.ServeHistory
+	n.runService(history.Run)
 	return nil
 }
 

@@ -52,8 +52,7 @@ func (l Log[T]) EntriesAfter(tx *Tx, seq uint64, limit int) ([]Entry[T], error) 
 	if seq+1 == 0 {
 		return nil, nil
 	}
-	for key, raw := range tx.ascend(l.bucket, seqKey(seq+1)) {
-		e, err := l.entry(key, raw)
+	for e, err := range l.Forward(tx, seq) {
 		if err != nil {
 			return nil, err
 		}
@@ -71,6 +70,17 @@ func (l Log[T]) Last(tx *Tx) (Entry[T], error) {
 		return e, err
 	}
 	return Entry[T]{}, fmt.Errorf("%s is empty: %w", describeBucket(l.bucket), ErrNotFound)
+}
+
+// Forward yields the entries after seq, oldest first. A damaged entry is yielded with its sequence number and an error.
+func (l Log[T]) Forward(tx *Tx, seq uint64) iter.Seq2[Entry[T], error] {
+	return func(yield func(Entry[T], error) bool) {
+		for key, raw := range tx.ascend(l.bucket, seqKey(seq+1)) {
+			if !yield(l.entry(key, raw)) {
+				return
+			}
+		}
+	}
 }
 
 // Backward yields the entries newest first, for example to find the start of a time range. A

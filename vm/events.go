@@ -236,6 +236,13 @@ func (w *watcher) run() {
 	}
 }
 
+// ReportedRunState returns the run state as the events have told it, which ignores the pauses for checkpoints. It returns ""
+// once the monitor is lost.
+func (m *Machine) ReportedRunState() RunState {
+	state, _ := m.reportedState.Load().(RunState)
+	return state
+}
+
 // newStoppedTimer returns a timer that is not running.
 func newStoppedTimer() *time.Timer {
 	t := time.NewTimer(time.Hour)
@@ -310,6 +317,15 @@ func (w *watcher) finish() {
 
 func (w *watcher) publish(e Event) {
 	e.State = w.tracker.State
+	switch e.Kind {
+	case EventMonitorLost:
+		w.machine.reportedState.Store(RunState(""))
+	case EventExited:
+		w.machine.reportedState.Store(StateStopped)
+	default:
+		w.machine.reportedState.Store(w.tracker.Reported)
+	}
+
 	if slow := w.machine.broadcaster.Publish(e); slow > 0 {
 		w.machine.log.Warn("an event subscriber is too slow and has missed events", "readers", slow)
 	}

@@ -56,6 +56,9 @@ type Machine struct {
 	spec     atomic.Pointer[specs.Spec]
 	layout   Layout
 	log      *slog.Logger
+
+	reportedState atomic.Value // of RunState
+
 	monitor  Monitor     // nil until ReconnectToRunningQEMU or Start has attached
 	client   *qmp.Client // the same connection; nil if a test has replaced it
 	vcpus    vcpuThreads
@@ -124,6 +127,7 @@ func (m *Machine) attach(ctx context.Context, monitor Monitor) error {
 		// Locate the UEFI flash early, because that fails while the guest writes to it; SaveDevices retries after an error.
 		_, _ = FirmwareTPMAndCDROMs{m}.flash(ctx)
 	}
+	m.reportedState.Store(state)
 	w := watcher{machine: m, events: events, tracker: runStateTracker{State: state, Reported: state}}
 	w.tracker.Evidence.Panicked = state == StatePanicked
 	w.tracker.IOError = state == StateIOError

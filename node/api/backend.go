@@ -69,6 +69,7 @@ type Backend struct {
 
 	// Monitoring
 	Status     StatusReporter
+	History    HistoryReporter
 	Usage      UsageReporter
 	Support    SupportReporter
 	Selftester Selftester

@@ -81,6 +81,9 @@ func (c *Client) fetchEvents(ctx context.Context, filter EventFilter, limit int,
 	if filter.Failovers {
 		query.Set("failovers", "true")
 	}
+	if filter.Audit {
+		query.Set("audit", "true")
+	}
 	if filter.Peer {
 		query.Set("peer", "true")
 	}

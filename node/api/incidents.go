@@ -134,13 +134,9 @@ const (
 )
 
 func (b *Backend) listFailovers(r request) ([]Failover, error) {
-	var since time.Time
-	if text := r.query("since"); text != "" {
-		parsed, err := time.Parse(time.RFC3339, text)
-		if err != nil {
-			return nil, Errorf(Usage, "since: %q is not an RFC 3339 time", text)
-		}
-		since = parsed
+	since, err := r.time("since")
+	if err != nil {
+		return nil, err
 	}
 	return b.Status.Failovers(r.Context(), since)
 }

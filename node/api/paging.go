@@ -49,7 +49,7 @@ func paginate(r request, result any) (any, error) {
 // With filter.Follow, Events runs until ctx is done and then returns ctx's error. Otherwise it
 // fetches one page at a time.
 func (c *Client) Events(ctx context.Context, filter EventFilter, onEvent func(Event) error) error {
-	if filter.Follow {
+	if filter.Follow || filter.Audit { // the history has no sequence to page by
 		return c.fetchEvents(ctx, filter, 0, onEvent)
 	}
 	for {

@@ -26,13 +26,15 @@ func Routes() []Route {
 		// Status and high availability
 		{"GET /v1/status", Look, "show the protection status", "", returnsJSON((*Backend).showStatus)},
 		{"GET /v1/alarms", Look, "list the active alarms of all nodes", "", returnsJSON((*Backend).listAlarms)},
-		{"GET /v1/events", Look, "list events, or stream them with follow", "vm since after limit follow? peer? failovers?", streams[Event](jsonLines, (*Backend).events)},
+		{"GET /v1/events", Look, "list events, or stream them with follow", "vm since after limit follow? peer? failovers? audit?",
+			streams[Event](jsonLines, (*Backend).events)},
 		{"GET /v1/ha", Look, "show the lease state of all guests", "", returnsJSON((*Backend).showHA)},
 		{"GET /v1/ha/{vm}", Look, "explain the placement of a guest", "", returnsJSON((*Backend).explainPlacement)},
 		{"POST /v1/ha/{vm}/promote", Administer, "fail a guest over to this node manually", "", exchangesJSON((*Backend).promote)},
 		{"GET /v1/what-if", Look, "predict what happens to the guests if a node or the witness fails", "lost", returnsJSON((*Backend).predictFailure)},
 		{"POST /v1/ha/{vm}/drill", Administer, "rehearse a failover", "", onOwner(exchangesJSON((*Backend).drill))},
 		{"GET /v1/failovers", Look, "list failovers and drills, newest first", "since", returnsJSON((*Backend).listFailovers)},
+		{"GET /v1/report", Look, "show each guest's availability in the past", "since until slices", returnsJSON((*Backend).showReport)},
 
 		// Load balancing
 		{"GET /v1/balance", Look, "recommend a guest to migrate", "", returnsJSON((*Backend).showBalance)},

@@ -2,10 +2,12 @@ package api
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"io"
+	"iter"
 	"net"
 	"net/http"
 	"os"
@@ -21,28 +23,22 @@ const consoleProtocol = "vmctl-console"
 // events streams the event log as one JSON object per line.
 func (b *Backend) events(w http.ResponseWriter, r request) {
 	filter := EventFilter{VM: r.query("vm"), Follow: r.flag("follow"), Peer: r.flag("peer"), Failovers: r.flag("failovers")}
-	if text := r.query("since"); text != "" {
-		since, err := time.Parse(time.RFC3339, text)
-		if err != nil {
-			b.writeError(w, r.Request, Errorf(Usage, "since: %q is not an RFC 3339 time", text))
-			return
-		}
-		filter.Since = since
-	}
-	limit, err := r.count("limit")
-	if err == nil {
-		filter.After, err = r.count("after")
-	}
+	since, sinceErr := r.time("since")
+	limit, limitErr := r.count("limit")
+	after, afterErr := r.count("after")
+	err := cmp.Or(sinceErr, limitErr, afterErr)
 	if err != nil {
 		b.writeError(w, r.Request, err)
 		return
 	}
+	filter.Since, filter.After, filter.Audit = since, after, r.flag("audit")
+
 	var sent uint64
 	w.Header().Set("Content-Type", "application/x-ndjson")
 	flusher := http.NewResponseController(w)
 	_ = flusher.Flush()
 	encoder := json.NewEncoder(w)
-	for event, err := range b.Status.Events(r.Context(), filter) {
+	for event, err := range b.readEvents(r.Context(), filter) {
 		if err != nil {
 			_ = encoder.Encode(map[string]*Error{"error": AsError(err)}) // the error goes into the stream, because status 200 was already sent
 			return
@@ -51,6 +47,13 @@ func (b *Backend) events(w http.ResponseWriter, r request) {
 			return
 		}
 	}
+}
+
+func (b *Backend) readEvents(ctx context.Context, filter EventFilter) iter.Seq2[Event, error] {
+	if filter.Audit {
+		return b.History.AuditEvents(ctx, filter)
+	}
+	return b.Status.Events(ctx, filter)
 }
 
 // console connects the client to the guest's serial console or VNC server until either side closes.

@@ -104,7 +104,7 @@ func newApp(stdin io.Reader, stdout, stderr io.Writer) *cli.App {
 			nodeCommand(), clusterCommand(), witnessCommand(), vmCommand(), snapshotCommand(), backupCommand(), drCommand(),
 			exportCommand(), importCommand(), imageCommand(), poolCommand(), deviceCommand(), applyCommand(),
 			migrateCommand(), haCommand(), ftCommand(), upgradeCommand(),
-			eventsCommand(), statusCommand(), alarmCommand(), jobCommand(), topCommand(), balanceCommand(), webConsoleCommand(),
+			eventsCommand(), reportCommand(), statusCommand(), alarmCommand(), jobCommand(), topCommand(), balanceCommand(), webConsoleCommand(),
 			remoteCommand(), doctorCommand(), selftestCommand(), supportCommand(), guardCommand(), senderCommand(), watchdogCommand(),
 			demoCommand(), demoHelperCommand(), helpCommand(), versionCommand(), completionCommand(),
 		})),

@@ -51,7 +51,7 @@ func eventsCommand() *cli.Command {
 				return err
 			}
 			if allNodes {
-				warn := func(err error) { fmt.Fprintf(c.App.ErrWriter, "vmctl: showing only this node's events: %v\n", err) }
+				warn := func(err error) { fmt.Fprintf(c.App.ErrWriter, "vmctl: some events are missing: %v\n", err) }
 				read = eventMerger{Read: read, OnPeerError: warn}.Events
 			}
 			if filter.Follow {
@@ -116,7 +116,7 @@ type eventReader func(ctx context.Context, filter api.EventFilter, each func(api
 // of each node's own clock.
 type eventMerger struct {
 	Read eventReader
-	// OnPeerError is called with the reason if the peer's events cannot be read.
+	// OnPeerError is called with the reason if the peers' events or the site's history cannot be read.
 	OnPeerError func(error)
 }
 
@@ -137,7 +137,18 @@ func (m eventMerger) Events(ctx context.Context, filter api.EventFilter, each fu
 		m.OnPeerError(err)
 	}
 	api.SortEvents(past)
-	for _, event := range past {
+
+	var audit []api.Event
+	isInAudit := map[api.EventID]bool{}
+	err := m.Read(ctx, api.EventFilter{VM: filter.VM, Since: filter.Since, Audit: true}, func(event api.Event) error {
+		audit = append(audit, event)
+		isInAudit[api.IDOfEvent(event)] = true
+		return nil
+	})
+	if err != nil {
+		m.OnPeerError(err)
+	}
+	for _, event := range api.WithAuditEvents(past, audit) {
 		if err := each(event); err != nil {
 			return err
 		}
@@ -153,6 +164,9 @@ func (m eventMerger) Events(ctx context.Context, filter api.EventFilter, each fu
 	deliver := func(event api.Event) error {
 		mu.Lock()
 		defer mu.Unlock()
+		if isInAudit[api.IDOfEvent(event)] { // its node has returned
+			return nil
+		}
 		return each(event)
 	}
 	wg.Go(func() { peer.followWithRetry(ctx, deliver) })

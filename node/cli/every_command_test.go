@@ -14,7 +14,7 @@ import (
 // clientCommands are the top-level commands that act only through the agent, apart from the agentlessCommands below them.
 // Any other command, and so any new one, may act on this machine, and never gets a command line that it could accept.
 var clientCommands = strings.Fields(`node cluster witness vm snapshot backup dr export import image pool device apply
-	migrate ha ft upgrade events status job top balance console remote selftest`)
+	migrate ha ft upgrade events report status job top balance console remote selftest`)
 
 // harmlessFlags lists the other commands that get surplus arguments. Should one of them overlook those, it fails on
 // its flags, on its empty input, or on the missing directory that its arguments name.

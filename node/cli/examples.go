@@ -161,6 +161,8 @@ var examples = map[string][]string{
 	"remote ls": {"vmctl remote ls"},
 	"remote rm": {"vmctl remote rm leeds"},
 
+	"report": {"vmctl report --since 30d", "vmctl report --since 2027-01-01 --until 2027-02-01", "vmctl report --all-remotes --output json"},
+
 	"selftest": {"vmctl selftest", "vmctl selftest --node node-b"},
 
 	"snapshot clone": {"vmctl snapshot clone till before-upgrade till-test --start"},

@@ -23,7 +23,7 @@ func withoutGrouped(names []string, groups []helpGroup) []string {
 // commandGroups orders the commands of vmctl itself, and of its large groups.
 var commandGroups = map[string][]helpGroup{
 	"": {
-		{"Monitoring", "status alarm events top job"},
+		{"Monitoring", "status alarm events report top job"},
 		{"Guests", "vm migrate image import export apply"},
 		{"Protection and recovery", "ha snapshot backup dr ft"},
 		{"Hosts", "cluster node witness pool device balance upgrade"},

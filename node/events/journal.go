@@ -271,9 +271,7 @@ func entriesToRetry(batch []entry) (retry []entry) {
 func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq2[model.Event, error] {
 	return func(yield func(model.Event, error) bool) {
 		for last := filter.After; ctx.Err() == nil; {
-			j.Mu.Lock()
-			more := j.stored
-			j.Mu.Unlock()
+			more := j.NextWrite()
 			page, err := j.scan(ctx, last)
 			if err != nil {
 				yield(model.Event{}, err)
@@ -304,6 +302,13 @@ func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq
 			yield(model.Event{}, ctx.Err()) // tells the caller that the list is incomplete
 		}
 	}
+}
+
+// NextWrite returns a channel that is closed when further events have been stored.
+func (j *Journal) NextWrite() <-chan struct{} {
+	j.Mu.Lock()
+	defer j.Mu.Unlock()
+	return j.stored
 }
 
 // isSince reports whether a time is between since and now. It is not if a clock that was ahead by days has given it.

@@ -26,6 +26,8 @@ type EventFilter struct {
 	Peer   bool // read the event log of the other node of a cluster of two, which must be reachable
 	// Failovers selects the kinds of events that failovers are reconstructed from. Follow ignores it.
 	Failovers bool
+	// Audit selects the audit events of all present and former nodes from the site's history. Only VM and Since apply to them.
+	Audit bool
 }
 
 // Alarm is a problem that stays active until its cause is resolved.

@@ -58,6 +58,9 @@ func OfSite(n Number, flags SiteGreetingFlags) Number {
 	return stated(n, len(flags.Hardware) > 0, release040)
 }
 
+// KeepsHistory reports whether a node may have a history to exchange. Of any other, the audit events are read from its event log.
+func (n Number) KeepsHistory() bool { return !n.IsBefore(release050 + 1) }
+
 // yes is a flag that is always sent as true, and never read.
 type yes struct{}
 

@@ -23,11 +23,10 @@ func (s *Secondary) resumeInNewQEMU(ctx context.Context, epoch uint64, from repl
 // savedState converts a checkpoint to the form from which package run resumes a guest. Its Commit
 // callback rolls the disks back to the checkpoint, which cannot be used again afterwards.
 func (s *Secondary) savedState(from replica.Checkpoint, rep *checkpoint.Replica) run.SavedState {
+	takenAt := func() time.Time { return time.Now().Add(-s.ages.age(from.Time, s.guest.Boot.NowNS(), time.Now())) }
 	return run.SavedState{
 		Devices: from.DeviceState, RAM: from.RAMPath, Connections: from.Connections, Output: from.Output,
-		CapturedAt: func() time.Time {
-			return time.Now().Add(-from.ClockLag - s.ages.age(from.Time, s.guest.Boot.NowNS(), time.Now()))
-		},
+		CheckpointTime: takenAt(), CapturedAt: func() time.Time { return takenAt().Add(-from.ClockLag) },
 		ShouldRun: func() bool { return s.runStateAfterResume(from) == string(vm.StateRunning) && !s.staysHeld() },
 		Commit:    func(ctx context.Context) error { _, err := rep.ActivatePromotedCheckpoint(ctx); return err },
 	}

@@ -22,6 +22,8 @@ type SavedState struct {
 	// CapturedAt returns when the guest's clock was last correct, by this host's clock. It is
 	// called after LoadRAM.
 	CapturedAt func() time.Time
+	// CheckpointTime is when a replica's checkpoint was taken, by this host's clock.
+	CheckpointTime time.Time
 	// LoadRAM, if not nil, writes the guest's memory to the existing RAM file and returns the device
 	// state. It runs concurrently with QEMU's startup.
 	LoadRAM   func(context.Context) (devices []byte, err error)
@@ -104,6 +106,7 @@ func (r *Runner) Resume(ctx context.Context, g *state.Guest, m *state.Machine, e
 	if saved.CapturedAt != nil {
 		m.ResumedStateCapturedAt = saved.CapturedAt()
 	}
+	m.ResumedCheckpointTime = saved.CheckpointTime
 	m.Epoch, m.ResumedConnections = epoch, append([]byte{}, saved.Connections...)
 	if err := m.Guard().ActivateStandbyWithLease(ctx, epoch, st.LeaseDeadline()); err != nil {
 		return fmt.Errorf("put the guest under its lease: %w", err)

@@ -171,5 +171,22 @@ func (g *Guest) CountAckedLeaseChange() { g.update(func(s *State) { s.ackedChang
 // SetLeaseVerdict stores the lease core's latest explanation of why this node may or may not run
 // the guest.
 func (g *Guest) SetLeaseVerdict(note ha.DecisionExplanation) {
-	g.update(func(s *State) { s.verdict = note })
+	g.update(func(s *State) {
+		s.verdict = note
+		if note.Takeover.Cause != "" && note.Takeover.Cause != ha.CauseUnleased {
+			s.arrival = &Arrival{TakeoverFacts: note.Takeover, Time: time.Now()}
+		}
+	})
+}
+
+// Arrival says how and when this node has become a guest's owner.
+type Arrival struct {
+	ha.TakeoverFacts
+	Time time.Time
+}
+
+// TakeArrival returns the guest's latest arrival once, and otherwise nil. It wakes no waiters.
+func (g *Guest) TakeArrival() (arrival *Arrival) {
+	g.updateQuietly(func(s *State) { arrival, s.arrival = s.arrival, nil })
+	return arrival
 }

@@ -22,6 +22,7 @@ type Machine struct {
 	PostCopy               *postcopy.MemoryPull    // post-copy transfer; nil if all memory was present at the start
 	RestoredFromSnapshot   bool                    // resumed from a snapshot
 	ResumedStateCapturedAt time.Time               // time from which the resumed guest's clock continues; zero if not resumed
+	ResumedCheckpointTime  time.Time               // when the replica's checkpoint was taken, by this host's clock; zero if none was resumed
 	RunStateAfterHold      vm.RunState             // set if the guest was resumed with stopped CPUs, which wait for its disk mirrors
 	LastAlive              time.Time               // last sign of life; set only when the guest is stopped as hung
 	HasUnreadableDisk      bool                    // set only when QEMU is killed for that, before the guest has run

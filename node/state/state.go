@@ -45,7 +45,8 @@ type State struct {
 	replicaRequest  uint64       // counts the changes of requestedInSync
 	ackedChanges    uint64       // counts lease record changes that the partner or the third vote has acknowledged
 	verdict         ha.DecisionExplanation
-	recordIsGated   bool // see IsGatedOnOwner
+	arrival         *Arrival // the latest change of owner to this node that this agent has seen, or nil
+	recordIsGated   bool     // see IsGatedOnOwner
 	gate            outputGate
 
 	// Decisions of the start planner.

@@ -12,6 +12,7 @@ import (
 	"sync"
 
 	"vmctl/ha/wire"
+	"vmctl/node/history"
 	"vmctl/snapshot/repository"
 	"vmctl/store"
 )
@@ -194,7 +195,12 @@ func interceptCommit(path string, commit func() error) error {
 	m.site.mu.Lock()
 	p := m.process
 	m.site.mu.Unlock()
-	return p.interceptCommit(func() string { return callerOutside("vmctl/store.") }, commit)
+	return p.interceptCommit(func() string {
+		if filepath.Base(path) == history.FileName { // no operation depends on it
+			return ""
+		}
+		return callerOutside("vmctl/store.")
+	}, commit)
 }
 
 func interceptSend(c net.Conn, message any) {
@@ -239,7 +245,12 @@ func messageName(message any) string {
 		}
 		return callerOutside("vmctl/ha/wire.")
 	}
-	return strings.TrimPrefix(strings.ReplaceAll(fmt.Sprintf("%T", message), " ", ""), "*")
+
+	name := strings.TrimPrefix(strings.ReplaceAll(fmt.Sprintf("%T", message), " ", ""), "*")
+	if strings.HasPrefix(name, "recorder.") { // no operation depends on the history
+		return ""
+	}
+	return name
 }
 
 var functionNoise = regexp.MustCompile(`[(*)]|\[.*\]|\.func\d+.*|-range\d+.*`)

@@ -113,7 +113,7 @@ func (rt *Tester) TestBackup(ctx context.Context, guestName string, o api.Backup
 		severity, text = events.Warning, fmt.Sprintf("the backup of %s from %s does not work: %s",
 			found.Spec.Name, localtime.Format(found.Time), failed)
 	}
-	rt.Journal.Record(severity, "backup-tested", found.Spec.Name, text)
+	rt.Journal.Record(severity, "backup-tested", found.Spec.Name, text, "uuid", found.VM)
 	work.VM, work.Phase, work.Progress = found.Spec.Name, api.SnapshotDone, 1
 	work.Trial = &api.RestoreTestResult{
 		ID: result.ID, Place: found.target.Name, Made: api.Time{Time: result.Captured},
@@ -234,6 +234,11 @@ func markAsTestGuest(spec *specs.Spec) {
 	spec.Labels = nil // a selector must not match the test guest
 	spec.NICs, spec.CPUs, spec.Autostart, spec.Recovery = nil, 1, false, specs.Recovery{}
 	spec.Protection, spec.Restart = specs.Protection{Level: specs.ProtectNone}, specs.Restart{Policy: specs.RestartNever}
+}
+
+// IsTemporaryGuest reports whether a spec belongs to the guest of a restore test, a self-test or a recovery test.
+func IsTemporaryGuest(s specs.Spec) bool {
+	return isTestGuest(s) || s.IsSelftestGuest() || s.IsRecoveryTestGuest()
 }
 
 // isTestGuest reports whether a spec belongs to the temporary guest of a restore test; see

@@ -58,6 +58,7 @@ func (s *Service) WatchProtection(ctx context.Context) {
 			return
 		}
 		verdict := site.Judge()
+		s.noteProtected(views, verdict.Risks)
 		risks := slices.DeleteFunc(verdict.Risks, func(o forecast.Outcome) bool { return !isOurs[o.Guest] })
 		isStanding := s.hasAlarm(alarmNotProtected)
 		text := watch.Alarm(time.Now(), risks, isStanding)
@@ -69,6 +70,25 @@ func (s *Service) WatchProtection(ctx context.Context) {
 		s.updateCapacityAlarm(site, verdict.Shortages)
 		s.updatePrerequisiteAlarms(slices.DeleteFunc(risks, func(o forecast.Outcome) bool { return !o.LacksPrerequisite || !isRunning[o.Guest] }))
 	}
+}
+
+func (s *Service) noteProtected(views []api.VM, risks []forecast.Outcome) {
+	isAtRisk := map[string]bool{}
+	for _, risk := range risks {
+		isAtRisk[risk.Guest] = true
+	}
+
+	protected := map[string]bool{}
+	for _, v := range views {
+		protected[v.UUID] = !isAtRisk[v.Name]
+	}
+	s.protected.Store(&protected)
+}
+
+// IsProtected reports whether WatchProtection has last found that a guest of this node would survive any single failure.
+func (s *Service) IsProtected(uuid string) bool {
+	protected := s.protected.Load()
+	return protected != nil && (*protected)[uuid]
 }
 
 func mayHaveLevel(g *guest.Guest) bool {

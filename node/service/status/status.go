@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/node/api"
@@ -34,6 +35,7 @@ type Service struct {
 	viewer   *Viewer
 
 	failovers failoverLog
+	protected atomic.Pointer[map[string]bool] // by UUID, as WatchProtection last found
 }
 
 // New returns a Service.

@@ -157,5 +157,8 @@
 #kept-copies: 2
 #kept-for: 168h
 
+# How long this host keeps the site's audit log, and what `vmctl report` needs.
+#history-for: 400d
+
 # Log more details. Default: false.
 #verbose: true

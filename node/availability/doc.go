@@ -1,0 +1,12 @@
+// Package availability computes what a site has delivered from what its hosts have observed. It does no I/O, and reads no clock.
+//
+// A Watch is a time in which one agent has looked at its guests once per Resolution. A Change holds from its time until the
+// guest's next change in the same watch, or else until the end of that watch. All times are Unix seconds by the observer's clock.
+//
+// Invariants:
+//   - A guest is up only while a watch says so. Missing facts make time unknown.
+//   - Where hosts disagree, the owner with the higher epoch is right.
+//   - The time after the loss of an owner is downtime only if another host was watching, and a failover or the owner's next boot
+//     has shown that the guest did not go on.
+//   - The order of the facts does not matter, and neither do duplicates.
+package availability
