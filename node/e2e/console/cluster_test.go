@@ -88,6 +88,25 @@ func (u *user) testFailover() {
 	must(u.t, u.A.PowerOn(u.t.Context()))
 	u.openPage("")
 	u.awaitElement("h1", "Healthy")
+	u.testReport()
+}
+
+// testReport follows a power cut of host a, which has cost till a failover.
+func (u *user) testReport() {
+	u.openPage("timeline")
+	u.click(".tabs a", "Report")
+	u.awaitElement("[data-report=till]", " %")
+	u.awaitElement("[data-failover=till]", "a to b")
+	u.waitUntil(`document.querySelector('[data-report=till] .over-time .unplanned') !== null`)
+	u.checkPage("report")
+
+	u.mustCall("Emulation.setEmulatedMedia", object{"media": "print"})
+	u.waitUntil(`!document.querySelector('.top').checkVisibility() && document.querySelector('[data-report=till] svg').checkVisibility()`)
+	u.screenshot("report-print")
+	u.setViewport(1440, 850, "light")
+
+	u.click(".switch button", "Last month")
+	u.awaitElement(".report > p", "from 1 ")
 }
 
 func (u *user) testConsoleHostLost() {

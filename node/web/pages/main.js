@@ -17,19 +17,25 @@ import { Hosts } from './views/hosts.js';
 import { RunningJobs } from './views/jobs.js';
 import { Login } from './views/login.js';
 import { Pair } from './views/pair.js';
+import { Report } from './views/report.js';
 import { Sites } from './views/sites.js';
 import { Timeline } from './views/timeline.js';
 import { Upgrade } from './views/upgrade.js';
 import { t } from './words.js';
 import { checks, upgrade } from './words/hosts.js';
+import { report } from './words/report.js';
 import { sites } from './words/sites.js';
 
 const views = {
-  guests: Guest, new: Create, timeline: Timeline, access: Access, account: Account, jobs: RunningJobs,
+  guests: Guest, new: Create, access: Access, account: Account, jobs: RunningJobs,
   hosts: sections('hosts', [
     { path: '', label: t.hosts, View: Hosts },
     { path: 'checks', label: checks.tab, View: Checks },
     { path: 'upgrade', label: upgrade.tab, View: Upgrade },
+  ]),
+  timeline: sections('timeline', [
+    { path: '', label: t.timeline, View: Timeline },
+    { path: 'report', label: report.tab, View: Report },
   ]),
   backups: sections('backups', [
     { path: '', label: t.backups, View: Backups },

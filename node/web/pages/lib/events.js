@@ -1,6 +1,6 @@
 // Live event streams of all nodes.
 import { stream } from './api.js';
-import { pause } from './poll.js';
+import { pause, usePoll } from './poll.js';
 import { useEffect, useState } from './ui.js';
 
 const mostKept = 20000;
@@ -31,10 +31,21 @@ function useSource(query, hours, wanted) {
   return events;
 }
 
+// useAudit fetches the audit events of the site's history, which has those of lost hosts too. It does so again when a host comes or goes.
+function useAudit(pair, hours) {
+  const ask = async signal => {
+    const all = [], since = new Date(Date.now() - hours * 3600e3).toISOString();
+    await stream('GET', `/v1/events?audit=true&since=${since}`, undefined, signal, event => all.push({ ...event, at: Date.parse(event.time) }));
+    return all.slice(-mostKept);
+  };
+  return usePoll(!pair.error && ask, 0, [hours, pair.hosts.filter(host => host.reachable).length]).value ?? [];
+}
+
 // useEvents returns the events of the last hours from all nodes, oldest first.
 export function useEvents(pair, hours) {
   const own = useSource('', hours, !pair.error);
   const theirs = useSource('&peer=true', hours, !pair.error && Boolean(pair.peer?.reachable));
   const since = Date.now() - hours * 3600e3;
-  return [...own, ...theirs].filter(event => event.at >= since).sort((a, b) => a.at - b.at);
+  const once = new Map([...own, ...theirs, ...useAudit(pair, hours)].map(event => [`${event.node} ${event.sequence} ${event.at}`, event]));
+  return [...once.values()].filter(event => event.at >= since).sort((a, b) => a.at - b.at);
 }
