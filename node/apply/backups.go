@@ -43,6 +43,9 @@ func (p *planner) planTargets(ctx context.Context, desired *Desired) error {
 			}
 			continue
 		}
+		if !exists && !p.hasSecrets(d.Header, fields{secretKeyFile: d.KeyFile, secretCredentials: d.Credentials + d.Profile}) {
+			continue
+		}
 		options, err := p.targetOptions(d, current)
 		if err != nil {
 			p.refuse(d.Header, "%s", api.AsError(err).Message)
@@ -133,7 +136,8 @@ func (p *planner) targetOptions(d *Target, current api.BackupTarget) (api.Backup
 	if current.URL != "" && options.URL == current.URL && options.LimitBytes == current.LimitBytes && options.LockSeconds == nil {
 		return p.withNamedCredentials(d, options), nil
 	}
-	if strings.HasPrefix(d.URL, "s3:") {
+	keepsCredentials := current.URL != "" && !d.namesCredentials() && slices.Contains(d.NeedsSecrets, secretCredentials)
+	if strings.HasPrefix(d.URL, "s3:") && !keepsCredentials {
 		if err := p.AddBucketSettings(*d, &options); err != nil {
 			return options, err
 		}

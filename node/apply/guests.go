@@ -44,6 +44,7 @@ func (p *planner) planGuests(ctx context.Context, desired *Desired) error {
 		case exists && d.UUID != "" && !strings.EqualFold(d.UUID, current.UUID):
 			p.refuse(d.Header, "the guest of that name has another uuid, %s", current.UUID)
 		case !d.absent() && !p.resolveReferences(d):
+		case !exists && !p.hasSecrets(d.Header, d.fields):
 		case !exists:
 			p.planNewGuest(ctx, d)
 		case current.State == api.StateUnknown || current.State == api.StateFrozen:

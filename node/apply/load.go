@@ -38,6 +38,8 @@ const maxDocuments = 2000
 type Header struct {
 	Kind  string `yaml:"kind"`
 	State string `yaml:"state"`
+	// NeedsSecrets names the keys that a dump has left out. An existing object keeps them, and a new one must be given them.
+	NeedsSecrets []string `yaml:"needs_secrets"`
 
 	file string
 	id   string // unique within the kind
@@ -93,7 +95,7 @@ type scheduleDocument struct {
 	Schedule string              `yaml:"schedule"`
 	Keep     api.BackupRetention `yaml:"keep"`
 	NoMemory bool                `yaml:"no_memory"`
-	Quiesce  bool                `yaml:"quiesce"`
+	Quiesce  *bool               `yaml:"quiesce"`
 	fields   fields              // the keys that the document sets
 }
 
@@ -230,7 +232,7 @@ func (d *Desired) addDocument(file string, document parse.Document) error {
 			return err
 		}
 		given := givenFields(document)
-		for _, key := range []string{"kind", "state", "defaults"} {
+		for _, key := range []string{"kind", "state", "defaults", "needs_secrets"} {
 			delete(given, key)
 		}
 		h, g.id, g.fields, states = &g.Header, g.Name, typedFields(given, toFields(g.Spec)).(fields), append(states, stateRunning, stateStopped)

@@ -82,11 +82,7 @@ func NewPlan(ctx context.Context, agent *api.Client, desired *Desired, options O
 	if p.status, err = agent.Status(ctx); err != nil {
 		return nil, err
 	}
-	p.nodes = []string{p.status.Node.Name}
-	for i := 0; p.status.Cluster != nil && i < len(p.status.Cluster.Members); i++ {
-		p.nodes = append(p.nodes, p.status.Cluster.Members[i].Name)
-	}
-	p.nodes = slices.Compact(slices.Sorted(slices.Values(p.nodes)))
+	p.nodes = nodesOf(p.status)
 	for _, part := range []func(context.Context, *Desired) error{p.planPools, p.planDevices, p.planTargets, p.planGuests, p.planSchedules, p.planDR} {
 		if err := cmp.Or(part(ctx, desired), ctx.Err()); err != nil {
 			return nil, err
@@ -108,6 +104,15 @@ func NewPlan(ctx context.Context, agent *api.Client, desired *Desired, options O
 	}
 	slices.SortStableFunc(p.Changes, func(a, b Change) int { return rank(a) - rank(b) })
 	return &p.Plan, p.problems.err()
+}
+
+// nodesOf returns the sorted names of a site's nodes.
+func nodesOf(status api.Status) []string {
+	nodes := []string{status.Node.Name}
+	for i := 0; status.Cluster != nil && i < len(status.Cluster.Members); i++ {
+		nodes = append(nodes, status.Cluster.Members[i].Name)
+	}
+	return slices.Compact(slices.Sorted(slices.Values(nodes)))
 }
 
 func (p *planner) add(h Header, c Change) {

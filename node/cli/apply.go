@@ -16,12 +16,13 @@ import (
 
 func applyCommand() *cli.Command {
 	return &cli.Command{
-		Name: "apply", Usage: "bring guests, pools, devices and backups to the state that files describe",
+		Name: "apply", Usage: "bring guests, pools, devices and backups to the state that files describe", ArgsUsage: "[DIRECTORY]",
 		Description: "Each YAML document has a kind: guest (the default, as for 'vmctl vm create -f'), pool, device,\n" +
 			"backup-target, backup-schedule, dr or defaults. All files are checked before the first change. What\n" +
 			"the files do not mention stays; only 'state: absent' removes something. Guests are never migrated.",
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "file", Aliases: []string{"f"}, Usage: "read this `FILE` or directory; - is standard input; can be repeated"},
+			switchFlag("dump", "write the site as such files, without secrets, into an empty DIRECTORY or to standard output"),
 			&cli.BoolFlag{Name: "dry-run", Usage: "print the differences and change nothing", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "restart", Usage: "stop and start the guests whose changes need that", DisableDefaultText: true},
 			pendingFlag(),
@@ -33,6 +34,9 @@ func applyCommand() *cli.Command {
 }
 
 func applyFiles(c *cli.Context) error {
+	if c.Bool("dump") {
+		return dumpSite(c)
+	}
 	if _, err := exactArgs(c); err != nil || !c.IsSet("file") {
 		return cmp.Or(err, usageErrorf(c, "-f is missing"))
 	}

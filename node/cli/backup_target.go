@@ -149,12 +149,14 @@ func currentLimit(c *cli.Context, name string) (int64, error) {
 
 // writeKeyFile writes the key to a new file that only its owner can read. It fails if the file
 // exists.
-func writeKeyFile(path, key string) error {
+func writeKeyFile(path, key string) error { return writeNewFile(path, key+"\n") }
+
+func writeNewFile(path, text string) error {
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = file.WriteString(key + "\n")
+	_, err = file.WriteString(text)
 	return errors.Join(err, file.Sync(), file.Close(), disk.SyncDirectory(filepath.Dir(path)))
 }
 

@@ -72,6 +72,10 @@ func TestLockAndAsOfOnTheCommandLine(t *testing.T) {
 	expect("vmctl apply -f "+dir, "lock: 30d -> 60d")
 	expect("vmctl apply -f "+dir, "nothing to change")
 
+	dump := strings.Replace(clitest.Run(n, "vmctl apply --dump").Stdout, "60d", "90d", 1)
+	n.Must(os.WriteFile(dir+"/site.yaml", []byte(dump), 0o600))
+	expect("vmctl apply -f "+dir, "update backup-target cloud\n    lock: 60d -> 90d\n") // and not its credentials
+
 	expect("vmctl backup target add before"+bucket+"--as-of 2d", "has no repository")
 	expect("vmctl backup target add before"+bucket+"--as-of 20270131", "is not a date")
 	expect("vmctl backup target add before"+bucket+"--as-of "+fake.Now().Format(time.RFC3339), "backup target before has 0 backups")

@@ -60,7 +60,7 @@ func (ts *Targets) PlanBackups(ctx context.Context, target string, plan api.Back
 // forward to the guest's creation, so that runs due before then do not count as missed.
 func effectivePlan(plans []records.BackupPlan, g *guest.Guest) *records.BackupPlan {
 	plan := matchPlan(plans, g.ID)
-	if plan == nil || !g.IsOwner() || isTestGuest(g.Spec()) || g.Spec().IsSelftestGuest() || g.Spec().IsRecoveryTestGuest() {
+	if plan == nil || !g.IsOwner() || IsTemporary(g.Spec()) {
 		return nil
 	}
 	adjusted := *plan

@@ -83,6 +83,9 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 		if old.Name == p.Name && old.URL == p.URL && p.CA == "" { // the user is adding the target again, for example to change credentials, so keep its CA
 			p.CA = old.CA
 		}
+		if old.Name == p.Name && old.URL == p.URL && p.AccessKey+p.SecretKey == "" { // as from a dump, which has no secrets
+			p.AccessKey, p.SecretKey, p.SessionToken, p.Region = old.AccessKey, old.SecretKey, old.SessionToken, cmp.Or(p.Region, old.Region)
+		}
 		if old.Name == p.Name && old.URL == p.URL && p.Key == "" { // adding a target again keeps its encryption key
 			p.Key = old.Key
 		}
