@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -258,6 +259,12 @@ func fillSite(b *testing.B, a *Archive, began time.Time) {
 	must(b, a.Append(Entry{Watch: &availability.Watch{ID: 1 << 63, From: began.Unix(), Until: time.Now().Unix()}}))
 }
 
+func cpuSeconds(b *testing.B) float64 {
+	var usage syscall.Rusage
+	must(b, syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano()).Seconds()
+}
+
 func BenchmarkReport(b *testing.B) {
 	path := filepath.Join(b.TempDir(), FileName)
 	a := openAt(b, path, "a", "boot")
@@ -268,12 +275,14 @@ func BenchmarkReport(b *testing.B) {
 	for _, days := range []time.Duration{30, 400} {
 		b.Run(fmt.Sprintf("%d days", days), func(b *testing.B) {
 			query := availability.Query{Since: time.Now().Add(-days * day), Until: time.Now(), Slices: 120}
+			before := cpuSeconds(b)
 			for b.Loop() {
 				report := availability.Compute(facts(b, a, query.Since), query)
 				if len(report.Guests) != 300 {
 					b.Fatalf("the report has %d guests", len(report.Guests))
 				}
 			}
+			b.ReportMetric((cpuSeconds(b)-before)/float64(b.N), "cpu-s/op")
 			b.ReportMetric(float64(file.Size())/(1<<20), "file-MiB")
 			b.ReportMetric(float64(a.current().Bytes)/(1<<20), "counted-MiB")
 		})
