@@ -77,6 +77,9 @@ type MaintenanceResult struct {
 	MovedStates map[string]string `json:"moved_states,omitempty"` // states of migrated guests that are not running on their destination
 	Rebooted    []string          `json:"rebooted,omitempty"`     // those of Moved that were stopped here and booted there
 
+	// Away lists, at the end of a maintenance, the guests that the node had at its beginning and that are on other nodes now.
+	Away []string `json:"away,omitempty"`
+
 	Replicas *DrainedReplicas `json:"replicas,omitempty"` // set only by DrainWithReplicas
 	Warnings []string         `json:"warnings,omitempty"`
 }

@@ -25,7 +25,7 @@ func clusterCommand() *cli.Command {
 		{Name: "token", Usage: "create a join token, valid for one node and one hour", Action: clusterToken},
 		{
 			Name: "join", Usage: "join the cluster of the node at ADDR:PORT", ArgsUsage: "[ADDR:PORT]",
-			Description: "ADDR:PORT defaults to the address in the token.",
+			Description: "ADDR:PORT defaults to the address in the token. A member needs no token to find another one at a\nnew address.",
 			Flags:       []cli.Flag{&cli.StringFlag{Name: "token", Usage: "join `TOKEN`, as printed by `vmctl cluster token` on that node"}, listen},
 			Action:      clusterJoin,
 		},

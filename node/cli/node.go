@@ -77,14 +77,18 @@ func nodeCommand() *cli.Command {
 				"their partners immediately. Guests with protection restart are live-migrated; only if that fails\n" +
 				"are they shut down here and booted there. Unprotected and stopped guests are copied first and\n" +
 				"then migrated. Guests that cannot be moved stay here and are listed with the reason. After\n" +
-				"maintenance, only guests with --failback when-synced return automatically.\n\n" +
+				"maintenance, only guests with --failback when-synced return automatically; 'off --failback'\n" +
+				"migrates all of them back.\n\n" +
 				"Maintenance stays on across reboots. While this node is down, the others report \"protection is\n" +
 				"reduced\" instead of raising an alarm. No guest can be migrated to, created on or started on a\n" +
 				"node in maintenance. The exception is a failure of another node: this node then takes over the\n" +
 				"guests whose replicas it has.\n\n" +
 				"With --replicas, those replicas move to other nodes too, so that all guests stay protected while\n" +
 				"this host is off. That needs a third node, and copies their disks.",
-			Flags:  []cli.Flag{&cli.BoolFlag{Name: "replicas", Usage: "also move the replicas on this node to other nodes", DisableDefaultText: true}},
+			Flags: []cli.Flag{
+				switchFlag("replicas", "also move the replicas on this node to other nodes"),
+				switchFlag("failback", "with off: migrate the guests back that this node had before"),
+			},
 			Action: nodeMaintenance,
 		},
 		&cli.Command{
@@ -98,7 +102,7 @@ func nodeCommand() *cli.Command {
 			Action: nodeShutdown,
 		},
 		&cli.Command{
-			Name: "notify-test", Usage: "send a test notification to every target in the config file",
+			Name: "notify-test", Usage: "send a test notification to every target of this node",
 			Action: nodeNotifyTest,
 		},
 	)

@@ -26,6 +26,12 @@ func nodeMaintenance(c *cli.Context) error {
 	if args[0] == "off" && c.Bool("replicas") {
 		return usageErrorf(c, "--replicas works only with on")
 	}
+	if args[0] == "on" && c.Bool("failback") {
+		return usageErrorf(c, "--failback works only with off")
+	}
+	if c.Bool("failback") {
+		return endMaintenanceWithFailback(c)
+	}
 	var report api.MaintenanceResult
 	done := showDrainProgress(c)
 	if c.Bool("replicas") {
@@ -65,6 +71,54 @@ func nodeMaintenance(c *cli.Context) error {
 			WithHint("These guests are unprotected while %s is off. Their replicas move as soon as the reasons in the list are gone.", report.Node)
 	}
 	return err
+}
+
+// endMaintenanceWithFailback can be repeated, because the agent remembers its guests until the next maintenance.
+func endMaintenanceWithFailback(c *cli.Context) error {
+	agent := agentClient(c)
+	report, err := agent.Maintenance(c.Context, false)
+	if err != nil {
+		return err
+	}
+
+	away := report.Away
+	report.Away = nil
+	for _, name := range away {
+		fmt.Fprintf(c.App.ErrWriter, "migrating %s to %s\n", name, report.Node)
+		options := api.MigrationOptions{To: report.Node, KeepHome: true}
+		result, err := agent.Migrate(c.Context, name, options, func(api.Migration) error { return nil })
+		if c.Context.Err() != nil {
+			return cmp.Or(err, c.Context.Err())
+		}
+
+		printWarnings(c, result.Warnings...)
+		if err != nil && !isOwnedBy(c, name, report.Node) { // it may have failed back by itself
+			report.Away = append(report.Away, name)
+			report.Stay = append(report.Stay, api.UnmigratedGuest{VM: name, Reason: api.AsError(err).Message})
+		} else {
+			report.Moved = append(report.Moved, name)
+		}
+	}
+
+	err = printResult(c, report, func(w *tabwriter.Writer) {
+		fmt.Fprintf(w, "maintenance on node %s is off\n", report.Node)
+		for _, name := range report.Moved {
+			fmt.Fprintf(w, "%s\tis back on %s\n", name, report.Node)
+		}
+		for _, stay := range report.Stay {
+			fmt.Fprintf(w, "%s\tSTAYS AWAY: %s\n", stay.VM, stay.Reason)
+		}
+	})
+	if err != nil || len(report.Stay) == 0 {
+		return err
+	}
+	return api.Errorf(api.Conflict, "node maintenance off: %s could not return to %s", pluralize(len(report.Stay), "guest"), report.Node).
+		WithHint("Fix the reasons in the list, and run `vmctl node maintenance off --failback` again.")
+}
+
+func isOwnedBy(c *cli.Context, name, node string) bool {
+	v, err := agentClient(c).VM(c.Context, name)
+	return err == nil && v.Owner == node
 }
 
 func printDrainedReplicas(w *tabwriter.Writer, replicas *api.DrainedReplicas) {

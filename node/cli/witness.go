@@ -39,7 +39,7 @@ func witnessCommand() *cli.Command {
 		},
 		&cli.Command{
 			Name: "add", Usage: "add the witness at ADDR:PORT to this cluster", ArgsUsage: "[ADDR:PORT]",
-			Description: "ADDR:PORT defaults to the address in the token.",
+			Description: "ADDR:PORT defaults to the address in the token. The cluster's own witness needs no token at a new\naddress.",
 			Flags:       []cli.Flag{&cli.StringFlag{Name: "token", Usage: "the `TOKEN` that `vmctl witness token` printed on the witness"}},
 			Action:      witnessAdd,
 		},

@@ -76,6 +76,8 @@ type LocalNodeRecord struct {
 	Version     uint64 `msgpack:"version"` // incremented when Maintenance or Down changes
 	// DrainsReplicas is set during a maintenance for which the node gives up its replicas too.
 	DrainsReplicas bool `msgpack:"drains_replicas,omitempty"`
+	// Drained lists the UUIDs of the guests that the node owned when its last maintenance began.
+	Drained []string `msgpack:"drained,omitempty"`
 	// HostBoot is the kernel's boot ID at the time when the agent last started the autostart
 	// guests. A different ID means that the host has rebooted.
 	HostBoot string `msgpack:"host_boot,omitempty"`

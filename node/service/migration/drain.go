@@ -158,6 +158,7 @@ func (d *Drainer) applyMaintenance(ctx context.Context, enable, withReplicas boo
 		if err := d.checkDrainable(ctx); err != nil { // called for its exchange of state, which a later sync repeats
 			d.Log.Debug("the end of maintenance may not have reached the other nodes yet", "reason", err)
 		}
+		report.Away = d.guestsAway()
 		return report, nil
 	}
 	d.Journal.Record(events.Warning, "maintenance-on", "", "maintenance is on: this node migrates its guests to other nodes")
@@ -241,7 +242,30 @@ func (d *Drainer) setMaintenance(on, withReplicas bool) error {
 	if d.Self.InMaintenance() == on && !withReplicas {
 		return nil
 	}
-	return d.Self.Update(func(r *cluster.LocalNodeRecord) { r.Maintenance, r.DrainsReplicas = on, withReplicas })
+
+	var owned []string
+	for _, g := range d.Guests.List() {
+		if g.IsOwner() {
+			owned = append(owned, g.ID)
+		}
+	}
+	return d.Self.Update(func(r *cluster.LocalNodeRecord) {
+		if on && !r.Maintenance {
+			r.Drained = owned
+		}
+		r.Maintenance, r.DrainsReplicas = on, withReplicas
+	})
+}
+
+// guestsAway returns the names of the guests that have left this node since its last maintenance began.
+func (d *Drainer) guestsAway() (names []string) {
+	for _, id := range d.Self.Record().Drained {
+		if g := d.Guests.Get(id); g != nil && !g.IsRemoved() && !g.IsOwner() {
+			names = append(names, g.Name())
+		}
+	}
+	slices.Sort(names)
+	return names
 }
 
 // maintenanceContext returns a context that is canceled when maintenance is turned off or the node
