@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"vmctl/node/cluster"
+	"vmctl/node/doctor"
 	"vmctl/node/fence"
 	"vmctl/node/registry"
 	"vmctl/node/service/upgrades"
@@ -37,6 +38,8 @@ type Environment interface {
 	// RunningGuards returns the guards of all agents on the host.
 	RunningGuards() []guard.LaunchConfig
 	CheckPrerequisites(vm.Platform, specs.Spec) error
+	// IsEncrypted is doctor.IsEncrypted.
+	IsEncrypted(location string) bool
 	PackageManager(stateDir, runtimeDir string) upgrades.PackageManager
 
 	// HasHardware reports whether there are memory, drives, bridges and a load to watch.
@@ -81,6 +84,8 @@ func (thisHost) CheckPrerequisites(p vm.Platform, spec specs.Spec) error {
 func (thisHost) PackageManager(stateDir, runtimeDir string) upgrades.PackageManager {
 	return installer.Host{StateDir: stateDir, RuntimeDir: runtimeDir}
 }
+
+func (thisHost) IsEncrypted(location string) bool { return doctor.IsEncrypted(location) }
 
 func (thisHost) HasHardware() bool { return true }
 

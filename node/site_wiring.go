@@ -10,8 +10,9 @@ import (
 
 // wireSite builds what shares this host's settings with the site, and follows the other hosts'.
 func (n *Node) wireSite(_ context.Context, p *parts) error {
+	p.pools.IsEncryptedAt = n.env.IsEncrypted
 	shared := site.New(n.base, n.settings, site.Deps{
-		Notifier: n.notifier, Pools: p.pools, Console: p.console.OwnOptions, BackupDirs: p.catalog.Directories,
+		Notifier: n.notifier, Pools: p.pools, Storage: p.storage, Console: p.console.OwnOptions, BackupDirs: p.catalog.Directories,
 	})
 	n.backend.Membership = site.Membership{ClusterManager: n.backend.Membership, Site: shared}
 	n.runService(shared.Run)

@@ -74,6 +74,7 @@ func specFlags(change bool) []cli.Flag {
 			DefaultText: defaultText("33 while it is busy"),
 		},
 		&cli.StringFlag{Name: "replica-on", Usage: "in a grown cluster: keep the replica on `NODE`; empty lets vmctl choose"},
+		switchFlag("allow-unencrypted", "let disks and replicas go from encrypted to unencrypted storage"),
 		&cli.StringFlag{
 			Name: "degraded", Usage: "with ft: `ACTION` while unprotected: run (send output unbuffered) or hold (block it)",
 			DefaultText: defaultText("run"),
@@ -224,6 +225,9 @@ func specFields(c *cli.Context) (map[string]any, error) {
 	}
 	if c.IsSet("replica-on") {
 		protection["replica_on"] = c.String("replica-on")
+	}
+	if c.IsSet("allow-unencrypted") {
+		protection["allow_unencrypted"] = c.Bool("allow-unencrypted")
 	}
 	if c.IsSet("degraded") {
 		protection["degraded"] = c.String("degraded")

@@ -105,6 +105,13 @@ func (p secretPlace) finding(c cover, err error) Finding {
 	return Finding{GradeOK, encryptionSubject, name + " " + string(c), ""}
 }
 
+// IsEncrypted reports whether a path, or the location of a pool that is no directory, is known to be encrypted. It may block on
+// dead storage.
+func IsEncrypted(location string) bool {
+	c, err := sysfs("/sys").coverOf(location)
+	return err == nil && (c == byDMCrypt || c == byFscrypt)
+}
+
 // coverOf examines a path, or the location of a pool that is no directory.
 func (s sysfs) coverOf(location string) (cover, error) {
 	if pool, isThin := strings.CutPrefix(location, "lvmthin:"); isThin {

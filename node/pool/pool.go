@@ -47,6 +47,9 @@ func (d definition) location() string { return cmp.Or(d.Kind, "dir") + ":" + d.P
 
 // Manager holds this host's pools. A nil Manager has only the pool specs.LocalPool.
 type Manager struct {
+	// IsEncryptedAt examines a path, or the location of a pool that is no directory. It may be set before the first Refresh.
+	IsEncryptedAt func(location string) bool
+
 	node, stateDir string
 	db             *store.DB
 	definitions    records.Settings[definition]

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 
 	"vmctl/vm/disk"
@@ -22,6 +23,7 @@ type Status struct {
 
 	Granularity int64  `msgpack:"granularity,omitempty"` // if not 0, every disk's size must be a multiple
 	InMemory    bool   `msgpack:"in_memory,omitempty"`   // the pool is on a tmpfs
+	IsEncrypted bool `msgpack:"encrypted,omitempty"` // false also if vmctl cannot tell
 	ID          string `msgpack:"id,omitempty"`
 	Server      string `msgpack:"server,omitempty"` // the file server, or "" for a local file system
 	// Neighbours are the IDs of other nodes' pools in the same directory, which is therefore shared.
@@ -112,7 +114,13 @@ func (m *Manager) check(ctx context.Context, name string, pool definition) Statu
 	if name == specs.LocalPool {
 		pool.Path, storage = m.stateDir, directory{path: m.stateDir}
 	}
-	status, err := disk.WithinDeadline(ctx, storage.dir(), func() (Status, error) { return storage.inspect(ctx, pool.ID) })
+	status, err := disk.WithinDeadline(ctx, storage.dir(), func() (Status, error) {
+		status, err := storage.inspect(ctx, pool.ID)
+		if err == nil && m.IsEncryptedAt != nil {
+			status.IsEncrypted = m.IsEncryptedAt(strings.TrimPrefix(pool.location(), "dir:"))
+		}
+		return status, err
+	})
 	if status.Name, status.Location, status.ID, status.Shared = name, pool.location(), pool.ID, pool.Shared; err != nil {
 		status.Problem = err.Error()
 	} else if pool.MovedFrom != "" { // a guest would take a file at its former path for lost

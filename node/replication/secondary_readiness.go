@@ -96,6 +96,8 @@ func (s *Secondary) RecheckHostPrerequisites() {
 		missing = problem
 	} else if unmounted := s.unmountedDisk(); unmounted != "" {
 		missing = unmounted
+	} else if unencrypted := s.missingEncryption(); unencrypted != "" {
+		missing = unencrypted
 	} else if slices.ContainsFunc(spec.NICs, func(n specs.NIC) bool { return n.Type == specs.NICBridge }) {
 		if localUplinked, err := network.BridgesWithUplink(); err == nil {
 			firewalled, _ := network.BridgesBlockedByFirewall() // an unreadable firewall is not reported as a problem

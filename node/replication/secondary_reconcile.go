@@ -452,6 +452,9 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	case s.unmountedDisk() != "":
 		return nil, refuse(model.Conflict, "%s", s.unmountedDisk())
 	}
+	if err := s.checkStaysEncrypted(ctx, request); err != nil {
+		return nil, err
+	}
 	if err := s.revokeAcceptedDamage(); err != nil {
 		return nil, err
 	}

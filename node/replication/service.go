@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"runtime"
+	"sync"
 	"time"
 
 	"vmctl/ha"
@@ -92,6 +93,8 @@ type Service struct {
 	bandwidth     *replica.BandwidthArbiter        // shares the network among guests
 	pauses        *checkpoint.GuestPauseSerializer // staggers the guests' pauses
 	resyncs       resyncOrder
+
+	refusedUnencrypted sync.Map // records.OpenReplicaRequest by UUID; see checkStaysEncrypted
 }
 
 // NewService returns the Service of a node.

@@ -36,6 +36,8 @@ type Protection struct {
 	// ReplicaOn names the node that should hold the replica in a cluster of more than two. If it is
 	// empty, vmctl chooses.
 	ReplicaOn string `yaml:"replica_on,omitempty" json:"replica_on,omitempty" msgpack:"replica_on,omitempty"`
+	// AllowUnencrypted lets a disk or a replica go from encrypted storage to storage that is not known to be encrypted.
+	AllowUnencrypted bool `yaml:"allow_unencrypted,omitempty" json:"allow_unencrypted,omitempty" msgpack:"allow_unencrypted,omitempty"`
 }
 
 // Values of Protection.Level.

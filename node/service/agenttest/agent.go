@@ -42,6 +42,7 @@ type Agent struct {
 
 	// The site's lock guards these.
 	missingPrerequisite error
+	encrypted []string
 	pretendedInfo       *cluster.NodeInfo
 }
 
@@ -148,6 +149,13 @@ func (n *Agent) SetMissingPrerequisite(err error) {
 	n.Site.mu.Lock()
 	defer n.Site.mu.Unlock()
 	n.missingPrerequisite = err
+}
+
+// SetEncrypted says below which paths the host's storage is encrypted.
+func (n *Agent) SetEncrypted(prefixes ...string) {
+	n.Site.mu.Lock()
+	defer n.Site.mu.Unlock()
+	n.encrypted = prefixes
 }
 
 // ConfigureCluster changes the lease core's configuration without the checks of a command.

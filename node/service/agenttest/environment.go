@@ -3,6 +3,8 @@ package agenttest
 import (
 	"context"
 	"log/slog"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -74,6 +76,12 @@ func (e Environment) CheckPrerequisites(vm.Platform, specs.Spec) error {
 	e.agent.Site.mu.Lock()
 	defer e.agent.Site.mu.Unlock()
 	return e.agent.missingPrerequisite
+}
+
+func (e Environment) IsEncrypted(location string) bool {
+	e.agent.Site.mu.Lock()
+	defer e.agent.Site.mu.Unlock()
+	return slices.ContainsFunc(e.agent.encrypted, func(prefix string) bool { return strings.HasPrefix(location, prefix) })
 }
 
 func (Environment) HasHardware() bool { return false }

@@ -228,6 +228,9 @@ func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
 		}
 	}
 	status.To = relocation.To.Path
+	if err := m.storage.CheckStaysEncrypted(ctx, g, diskName, status.From, status.To); err != nil {
+		return status, relocation, err
+	}
 	err = m.admit(ctx, g, &status, &relocation, options.Force)
 	if from.Path == diskSpec.Path {
 		status.Warnings = append(status.Warnings, fmt.Sprintf("%s is not removed, because you supplied it; delete it when you no longer need it", from.Path))
@@ -442,6 +445,9 @@ func (m *Mover) relocateReplica(ctx context.Context, g *guest.Guest, diskName st
 	}
 	if status.To = pool.NewFile(dir, g.Spec(), diskName, specs.FormatRaw).Path; dir == g.Layout.DisksDir() {
 		status.To = vm.UnusedDiskPath(dir, diskName, specs.FormatRaw)
+	}
+	if err := m.storage.CheckStaysEncrypted(ctx, g, diskName, from, status.To); err != nil {
+		return status, err
 	}
 	need, err := disk.AllocatedBytes(from)
 	if err != nil {

@@ -48,6 +48,7 @@ func (m *Migrator) admitMove(ctx context.Context, g *guest.Guest, mv move) (warn
 	var found findings
 	m.checkHost(g, mv, to, &found)
 	m.checkSharedDisks(ctx, g, mv, &found)
+	found.add(m.checkEncryption(ctx, g, to), false)
 	if mv.checkCopy != nil {
 		mv.checkCopy(ctx, &found)
 	}
@@ -120,6 +121,19 @@ func (m *Migrator) checkHost(g *guest.Guest, mv move, to string, found *findings
 	}
 
 	found.add(m.uplinks.CheckPartner(g), mv.isForced || m.Self.IsDown())
+}
+
+// checkEncryption keeps the only copy of a guest on encrypted storage. A protected guest goes to a copy that exists already.
+func (m *Migrator) checkEncryption(ctx context.Context, g *guest.Guest, to string) error {
+	if g.HasConfiguredProtection() {
+		return nil
+	}
+
+	why := m.storage.WhyUnencryptedOn(to, g.Spec(), m.storage.EncryptedDisks(ctx, g))
+	if why == "" {
+		return nil
+	}
+	return errors.New(why)
 }
 
 func (m *Migrator) checkSharedDisks(ctx context.Context, g *guest.Guest, mv move, found *findings) {

@@ -2,7 +2,8 @@
 //
 // Every host publishes a record of itself among the shared settings: the sections of its config file that concern the whole
 // site, its web console, and the pools, bridges and mounts that its guests need. A host that lacks one of those sections uses
-// the other hosts', and a host that replaces another is told what it lacks.
+// the other hosts', and a host that replaces another is told what it lacks. A second record lists the copies of disks
+// that the host has on encrypted storage, so that the copies that replace them can be held to the same.
 //
 // Invariants:
 //   - A record outlives its host. Its key is unique to the host's database, so a replacement cannot overwrite it.

@@ -15,6 +15,7 @@ import (
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/service"
+	"vmctl/node/service/storage"
 	"vmctl/node/task"
 	"vmctl/store/mounts"
 	"vmctl/vm/wait"
@@ -33,6 +34,7 @@ const (
 type Deps struct {
 	Notifier *events.Notifier
 	Pools    *pool.Manager
+	Storage *storage.Service
 	// Console returns the options with which the user has enabled this host's web console, or nil.
 	Console    func() (*api.ConsoleOptions, error)
 	BackupDirs func() ([]string, error)
@@ -82,6 +84,7 @@ func (s *Service) refresh(ctx context.Context) error {
 	var lacking inventory
 	if _, _, isInCluster := s.Peers.Cluster(); isInCluster {
 		lacking, err = s.publish(published, others)
+		err = errors.Join(err, s.publishEncryptedDisks(ctx))
 	}
 
 	sortByPrecedence(others, s.isGone)

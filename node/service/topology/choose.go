@@ -178,10 +178,19 @@ func (t *grown) choosePartner(r placementRequest, reserved map[string]registry.E
 			hosts = append(hosts, t.placementHost(r, node))
 		}
 	}
+	barred, err := t.barredByEncryption(r, hosts)
+	if err != nil {
+		return placement.Choice{}, err
+	}
+	for i, host := range hosts {
+		hosts[i].Unfit = cmp.Or(host.Unfit, barred[host.Name])
+	}
+	forcible := slices.DeleteFunc(slices.Clone(hosts), func(h placement.Host) bool { return barred[h.Name] != "" })
+
 	all, running := t.placedGuests(reserved)
 	placed := admission.Guest{Spec: r.spec, Owner: cmp.Or(r.owner, t.Node)}.ForPlacement()
 	var choice placement.Choice
-	for _, eligible := range [][]placement.Host{t.withoutShortfall(r, hosts), hosts} { // a partner that loses packets is better than none
+	for _, eligible := range t.preferEncrypted(r, t.withoutShortfall(r, hosts), hosts) { // a partner that loses packets is better than none
 		if choice.Host == "" {
 			choice = placement.Choose(eligible, all, placed) // leave room for the stopped guests too, if possible
 		}
@@ -191,9 +200,9 @@ func (t *grown) choosePartner(r placementRequest, reserved map[string]registry.E
 	}
 	switch {
 	case choice.Host != "":
-	case r.force && len(hosts) > 0:
-		i := max(0, slices.IndexFunc(hosts, func(h placement.Host) bool { return t.Peers.IsReachable(h.Name) }))
-		choice.Host, choice.Reason = hosts[i].Name, "no node fits: "+choice.Reason
+	case r.force && len(forcible) > 0:
+		i := max(0, slices.IndexFunc(forcible, func(h placement.Host) bool { return t.Peers.IsReachable(h.Name) }))
+		choice.Host, choice.Reason = forcible[i].Name, "no node fits: "+choice.Reason
 	case r.only == t.Node:
 		return choice, api.Errorf(api.Conflict, "node %s owns it, and cannot have its replica too", t.Node).
 			WithHint("Name another node, or migrate the guest first.")

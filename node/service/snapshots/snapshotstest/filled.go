@@ -44,7 +44,7 @@ func FilledSpecs() []specs.Spec {
 		Limits: specs.Limits{CPU: 1.5, CPUWeight: 50, Memory: specs.GiB, IORead: specs.MiB, IOWrite: specs.MiB, NetRate: specs.MiB},
 		Protection: specs.Protection{
 			Level: specs.ProtectFT, IntervalSeconds: 2, ResyncRate: specs.MiB, HotSet: specs.GiB, LatencySeconds: 0.2, MaxSlowdown: 20,
-			Degraded: specs.DegradedBlockOutput, FastFailover: true, Durable: new(true), ReplicaOn: "c",
+			Degraded: specs.DegradedBlockOutput, FastFailover: true, Durable: new(true), ReplicaOn: "c", AllowUnencrypted: true,
 		},
 		Restart: specs.Restart{
 			Policy: specs.RestartAlways, Attempts: 7, WindowSeconds: 70, BackoffSeconds: 7, OnCrash: specs.OnCrashResumeCheckpoint, SilenceSeconds: 70,

@@ -1,0 +1,77 @@
+package site
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"vmctl/node/guest"
+	"vmctl/node/pool"
+	"vmctl/node/protocol"
+	"vmctl/node/records"
+)
+
+// alarmUnencrypted is active while a guest that is on encrypted storage here has a replica that is not.
+const alarmUnencrypted = "replica-unencrypted"
+
+// reportsEncryption is the protocol from which a host says which of its pools are encrypted.
+const reportsEncryption protocol.Number = 6
+
+// publishEncryptedDisks lists a disk for as long as this host has a part in its guest. A drive that has failed, or that an
+// unencrypted one has replaced, must not end the guest's claim to encryption.
+func (s *Service) publishEncryptedDisks(ctx context.Context) error {
+	stored, key := records.EncryptedDiskRecords(s.DB), s.Node+"/"+s.settings.identity.ID
+	previous, err := stored.Get(key)
+	if err != nil {
+		return err
+	}
+	if previous == nil {
+		previous = &records.EncryptedDisks{}
+	}
+
+	next := records.EncryptedDisks{Node: s.Node, ByGuest: map[string][]string{}}
+	var exposed []string
+	for _, g := range s.Guests.List() {
+		now := g.State()
+		isPartner := g.HasConfiguredProtection() && !now.IsUnseated()
+		if g.Spec().Protection.AllowUnencrypted || !(now.IsOwner() || now.LocalState().HasDisks() || isPartner) {
+			continue
+		}
+
+		present := s.deps.Storage.EncryptedDisks(ctx, g)
+		disks := slices.Compact(slices.Sorted(slices.Values(slices.Concat(present, previous.ByGuest[g.ID]))))
+		if len(disks) > 0 {
+			next.ByGuest[g.ID] = disks
+		}
+		if s.hasUnencryptedReplica(g, present) {
+			exposed = append(exposed, fmt.Sprintf("%s on node %s", g.Name(), now.Partner()))
+		}
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+
+	slices.Sort(exposed)
+	s.Alarms.RaiseOrClear(alarmUnencrypted, "", len(exposed) > 0, "these guests are on encrypted storage, but their replicas are not known to be: "+
+		strings.Join(exposed, ", ")+". Encrypt that storage, or accept it with `vmctl vm set NAME --allow-unencrypted`")
+	if maps.EqualFunc(next.ByGuest, previous.ByGuest, slices.Equal) {
+		return nil
+	}
+
+	defer s.Peers.TriggerSync()
+	return stored.Set(key, &next)
+}
+
+func (s *Service) hasUnencryptedReplica(g *guest.Guest, encrypted []string) bool {
+	if len(encrypted) == 0 || !g.IsOwner() || !g.HasConfiguredProtection() {
+		return false
+	}
+
+	partner := g.State().Partner()
+	info := s.Peers.Info(partner)
+	_, hasReplica := info.ReplicaPools[g.ID]
+	isKnown := !info.Protocol.IsBefore(reportsEncryption) && !slices.ContainsFunc(info.Pools, func(p pool.Status) bool { return p.Problem != "" })
+	return hasReplica && isKnown && len(info.Pools) > 0 && s.deps.Storage.WhyUnencryptedOn(partner, g.Spec(), encrypted) != ""
+}

@@ -1,0 +1,131 @@
+package site_test
+
+import (
+	"bytes"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"vmctl/node/cli/clitest"
+	"vmctl/node/service/agenttest"
+	"vmctl/vm/specs"
+)
+
+var guestData = bytes.Repeat([]byte("the guest's data"), 1<<16)
+
+// encrypt puts all storage of the hosts on encrypted drives.
+func encrypt(hosts ...*agenttest.Agent) {
+	for _, host := range hosts {
+		host.SetEncrypted("/")
+	}
+	settle()
+}
+
+// createWithData creates the stopped guest "db" on host a.
+func createWithData(s *agenttest.Site, level string) (id string) {
+	spec := agenttest.Spec("db", level)
+	spec.Disks = []specs.Disk{{Name: "root", Size: specs.MiB, Format: specs.FormatRaw}}
+	id = s.A.MustCreate(spec)
+	s.Must(os.WriteFile(s.A.Show("db").Disks[0].Path, guestData, 0o600))
+	time.Sleep(time.Minute)
+	return id
+}
+
+// wantCopy checks whether a host has the data of db.
+func wantCopy(host *agenttest.Agent, id string, want bool) {
+	host.T.Helper()
+	g := host.Guests.Get(id)
+	content, err := os.ReadFile(g.DiskFile(g.Spec().Disks[0]).Path)
+	if bytes.Equal(content, guestData) != want || (!want && err == nil) {
+		host.T.Fatalf("%s has %d bytes of the disk: %v; want a copy: %v", host.Node, len(content), err, want)
+	}
+}
+
+func wantConsentAsked(host *agenttest.Agent, command string) {
+	host.T.Helper()
+	result := clitest.Run(host, command)
+	if result.ExitCode == 0 || !strings.Contains(result.Output(), "--allow-unencrypted") {
+		host.T.Errorf("`%s` exits with %d: %s", command, result.ExitCode, result.Output())
+	}
+}
+
+func TestReplicaStaysOnEncryptedHosts(t *testing.T) {
+	agenttest.WithSite(t, 3, func(t *testing.T, s *agenttest.Site) {
+		encrypt(s.A, s.C)
+		id := createWithData(s, specs.ProtectRestart)
+		wantCopy(s.C, id, true)
+
+		wantConsentAsked(s.A, "vmctl vm set db --replica-on b --force")
+		wantConsentAsked(s.A, "vmctl migrate db --to b --force")
+		wantConsentAsked(s.C, "vmctl node maintenance on --replicas")
+
+		s.Inject(agenttest.PowerCut, "c")
+		s.A.Restart() // the site must remember it
+		settle()
+		clitest.MustRun(s.A, "vmctl cluster remove c --confirm-off")
+		time.Sleep(time.Minute)
+		wantCopy(s.B, id, false)
+
+		clitest.Follow(s.A, alarmText(s.A, "replica-unplaced"), "--allow-unencrypted")
+		time.Sleep(time.Minute)
+		wantCopy(s.B, id, true)
+	})
+}
+
+func TestReplacementMustBeEncryptedToo(t *testing.T) {
+	for name, remedy := range map[string]func(*agenttest.Site, string){
+		"consent":    func(s *agenttest.Site, status string) { clitest.Follow(s.A, status, "--allow-unencrypted") },
+		"encryption": func(s *agenttest.Site, _ string) { encrypt(s.B) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+				encrypt(s.B)
+				id := createWithData(s, specs.ProtectRestart)
+				s.B.SetEncrypted()
+				removeDead(s, s.B, s.A)
+				join(s.B, s.A)
+				time.Sleep(time.Minute)
+				wantCopy(s.B, id, false)
+
+				remedy(s, strings.Join(strings.Fields(clitest.Run(s.A, "vmctl status").Output()), " "))
+				time.Sleep(5 * time.Minute)
+				wantCopy(s.B, id, true)
+			})
+		})
+	}
+}
+
+func TestDiskStaysInEncryptedPools(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		dir := t.TempDir()
+		for _, host := range s.Agents {
+			host.SetEncrypted(host.StateDir)
+			clitest.MustRun(host, "vmctl pool add plain dir:"+dir)
+		}
+		createWithData(s, specs.ProtectRestart)
+
+		wantConsentAsked(s.A, "vmctl vm disk move db root plain --force")
+		wantConsentAsked(s.A, "vmctl vm disk move db root plain --replica --force")
+	})
+}
+
+func TestOnlyCopyStaysOnItsEncryptedHost(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		encrypt(s.A)
+		id := createWithData(s, specs.ProtectNone)
+		wantConsentAsked(s.A, "vmctl migrate db --force")
+		clitest.Run(s.A, "vmctl node maintenance on")
+		wantCopy(s.B, id, false)
+		clitest.MustRun(s.A, "vmctl node maintenance off")
+
+		clitest.MustRun(s.A, "vmctl vm set db --protection restart")
+		time.Sleep(time.Minute)
+		if text := alarmText(s.A, "replica-unencrypted"); !strings.Contains(text, "db on node b") {
+			t.Errorf("with a first replica, the alarm is %q", text)
+		}
+		clitest.MustRun(s.A, "vmctl vm set db --allow-unencrypted")
+		settle()
+		wantProtected(s)
+	})
+}

@@ -1,0 +1,73 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"path/filepath"
+	"slices"
+
+	"vmctl/node/api"
+	"vmctl/node/guest"
+	"vmctl/node/pool"
+	"vmctl/vm/specs"
+)
+
+// EncryptedDisks returns the names of the disks that this node has, as the owner or as a replica, on encrypted storage.
+func (s *Service) EncryptedDisks(ctx context.Context, g *guest.Guest) (names []string) {
+	if !g.IsOwner() && !g.State().LocalState().HasDisks() {
+		return nil
+	}
+
+	for _, d := range g.Spec().LocalDisks() {
+		if s.pools.IsEncrypted(ctx, g.DiskFile(d).Path) {
+			names = append(names, d.Name)
+		}
+	}
+	return names
+}
+
+// DisksInEncryptedPools is like EncryptedDisks for a spec, whose guest need not exist yet.
+func (s *Service) DisksInEncryptedPools(spec specs.Spec) (names []string) {
+	for _, d := range spec.LocalDisks() {
+		if status, _ := s.pools.Statuses().Find(s.PoolOfNewDisk(d)); status.IsEncrypted {
+			names = append(names, d.Name)
+		}
+	}
+	return names
+}
+
+// WhyUnencryptedOn returns "" if another node has, or would create, its copies of the named disks on encrypted storage, or if the
+// guest does not need that.
+func (s *Service) WhyUnencryptedOn(node string, spec specs.Spec, disks []string) string {
+	if spec.Protection.AllowUnencrypted {
+		return ""
+	}
+
+	info := s.Peers.Info(node)
+	for _, d := range spec.LocalDisks() {
+		if !slices.Contains(disks, d.Name) {
+			continue
+		}
+
+		name := d.PoolForCopy(s.PoolOfNewDisk(d))
+		placed, hasReplica := info.ReplicaPools[spec.UUID]
+		pooled, isElsewhere := placed[d.Name]
+		if hasReplica {
+			name = cmp.Or(pooled, specs.LocalPool)
+		}
+
+		status, _ := info.Pools.FindForReplica(name)
+		if !status.IsEncrypted || (isElsewhere && pooled == "") { // a node reports only on its pools
+			return pool.UnencryptedText(spec.Name, d.Name, "node "+node)
+		}
+	}
+	return ""
+}
+
+// CheckStaysEncrypted refuses to move a disk or a replica from encrypted storage of this host to other storage.
+func (s *Service) CheckStaysEncrypted(ctx context.Context, g *guest.Guest, diskName, from, to string) error {
+	if g.Spec().Protection.AllowUnencrypted || !s.pools.IsEncrypted(ctx, from) || s.pools.IsEncrypted(ctx, to) {
+		return nil
+	}
+	return api.Errorf(api.Unsafe, "move a disk of %s: %s", g.Name(), pool.UnencryptedText(g.Name(), diskName, filepath.Dir(to)+" on node "+s.Node))
+}
