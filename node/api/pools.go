@@ -39,6 +39,10 @@ func (b *Backend) addPool(r request, options PoolOptions) (Pool, error) {
 	return b.Pools.AddPool(r.Context(), options)
 }
 
+func (b *Backend) detachPool(r request) (Pool, error) {
+	return b.Pools.DetachPool(r.Context(), r.query("name"))
+}
+
 func (b *Backend) removePool(r request) (empty, error) {
 	return empty{}, b.Pools.RemovePool(r.Context(), r.query("name"))
 }
@@ -51,6 +55,11 @@ func (c *Client) Pools(ctx context.Context) (out []Pool, err error) {
 // AddPool maps a storage pool on the node.
 func (c *Client) AddPool(ctx context.Context, options PoolOptions) (out Pool, err error) {
 	return out, c.call(ctx, http.MethodPost, "/v1/pools"+c.query(nil), options, &out)
+}
+
+// DetachPool stops the node's use of a storage pool until it is added again.
+func (c *Client) DetachPool(ctx context.Context, name string) (out Pool, err error) {
+	return out, c.call(ctx, http.MethodPost, "/v1/pools/detach?"+url.Values{"name": {name}}.Encode(), nil, &out)
 }
 
 // RemovePool removes the node's mapping of a storage pool.

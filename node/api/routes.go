@@ -55,6 +55,7 @@ func Routes() []Route {
 		// Storage pools
 		{"GET /v1/pools", Look, "list the storage pools of all nodes", "", returnsJSON((*Backend).listPools)},
 		{"POST /v1/pools", Administer, "map a storage pool on this node", "force?", exchangesJSON((*Backend).addPool)},
+		{"POST /v1/pools/detach", Administer, "close this node's replicas in a storage pool", "name", returnsJSON((*Backend).detachPool)},
 		{"DELETE /v1/pools", Administer, "remove this node's mapping of a storage pool", "name", returnsJSON((*Backend).removePool)},
 
 		// Cluster membership and quorum

@@ -127,6 +127,8 @@ type PoolManager interface {
 	ListPools(ctx context.Context) ([]Pool, error)
 	// AddPool maps a pool on this node.
 	AddPool(ctx context.Context, options PoolOptions) (Pool, error)
+	// DetachPool stops this node's use of a pool until it is added again.
+	DetachPool(ctx context.Context, name string) (Pool, error)
 	// RemovePool removes this node's mapping of a pool that holds no disk.
 	RemovePool(ctx context.Context, name string) error
 }

@@ -150,8 +150,9 @@ var examples = map[string][]string{
 		"vmctl pool add ceph rbd:vmctl@guests --shared",
 		"vmctl vm create till --disk 20G,pool=fast,replica-pool=nas --protection resume",
 	},
-	"pool ls": {"vmctl pool ls"},
-	"pool rm": {"vmctl pool rm fast"},
+	"pool detach": {"vmctl pool detach fast"},
+	"pool ls":     {"vmctl pool ls"},
+	"pool rm":     {"vmctl pool rm fast"},
 
 	"remote add": {
 		"vmctl remote add leeds https://10.8.1.10:7443 --token - --fingerprint 3F:A2:...",

@@ -54,7 +54,7 @@ var specFlagGroups = []helpGroup{
 	{"Protection", "protection durable interval recovery isolation standby resync-rate activity-log"},
 	{"Fault tolerance", "latency max-slowdown degraded fast-failover"},
 	{"Start, stop and crashes", "autostart priority after attempts backoff stop-timeout restart restart-attempts on-crash hang-timeout"},
-	{"Placement", "home failback failback-delay replica-on host-label anti-affinity pinned"},
+	{"Placement", "home failback failback-delay replica-on allow-unencrypted host-label anti-affinity pinned"},
 	{"Firmware and boot", "firmware secure-boot tpm boot kernel initrd append"},
 	{"Limits", "cpu-limit cpu-weight memory-max io-read io-write net-rate"},
 	{"Virtual hardware", "machine accel hotplug virtio queues vhost generation-id sata-trim"},

@@ -34,6 +34,12 @@ func poolCommand() *cli.Command {
 			},
 			Action: poolAdd,
 		},
+		&cli.Command{
+			Name: "detach", Usage: "close this host's replicas in a pool, so that its drive can be replaced", ArgsUsage: "NAME",
+			Description: "First run 'vmctl node maintenance on'. The guests whose replicas are in the pool are unprotected\n" +
+				"until you add it again.",
+			Action: poolDetach,
+		},
 		&cli.Command{Name: "ls", Usage: "list the pools of all nodes, with their free space", Action: poolList},
 		&cli.Command{Name: "rm", Usage: "remove this host's mapping of a pool that holds no disk", ArgsUsage: "NAME", Action: poolRemove},
 	)
@@ -61,6 +67,23 @@ func poolAdd(c *cli.Context) error {
 	return printResult(c, pool, func(w *tabwriter.Writer) {
 		free := ifElse(pool.TotalBytes > 0, ", with "+formatBytes(pool.FreeBytes)+" free", "")
 		fmt.Fprintf(w, "pool %s is %s on %s%s%s\n", pool.Name, pool.Location, pool.Node, free, ifElse(pool.Default, "; it is the default", ""))
+	})
+}
+
+func poolDetach(c *cli.Context) error {
+	args, err := exactArgs(c, "NAME")
+	if err != nil {
+		return err
+	}
+	pool, err := agentClient(c).DetachPool(c.Context, args[0])
+	if err != nil {
+		return err
+	}
+
+	printWarnings(c, pool.Warnings...)
+	return printResult(c, pool, func(w *tabwriter.Writer) {
+		fmt.Fprintf(w, "pool %s is detached on %s, and its storage can be unmounted\n", pool.Name, pool.Node)
+		fmt.Fprintf(w, "next: `vmctl pool add %s %s`, with --replace if the storage is new\n", pool.Name, pool.Location)
 	})
 }
 

@@ -41,6 +41,8 @@ type definition struct {
 	ID     string `msgpack:"id"` // identifies the storage
 	// MovedFrom is the pool's former Path, for as long as a record or a link may still refer to it.
 	MovedFrom string `msgpack:"moved_from,omitempty"`
+	// IsDetached is set while the user works on the storage.
+	IsDetached bool `msgpack:"detached,omitempty"`
 }
 
 func (d definition) location() string { return cmp.Or(d.Kind, "dir") + ":" + d.Path }
@@ -280,15 +282,23 @@ func (m *Manager) Add(ctx context.Context, name, location string, options Option
 	if err := m.checkAddable(pools, name, pool, options.Replace); err != nil {
 		return model.Errorf(model.Conflict, "add pool %s: %v", name, err)
 	}
-	if _, exists := pools[name]; !exists || options.Replace {
+	existing, exists := pools[name]
+	if existing.IsDetached && !options.Replace {
+		attached := existing
+		attached.IsDetached = false
+		if err := m.definitions.Set(name, &attached); err != nil {
+			return err
+		}
+	}
+	if !exists || options.Replace {
 		ctx, cancel := context.WithTimeout(ctx, addTimeout)
 		defer cancel()
 		storage := m.storage(pool)
 		if pool.ID, err = disk.WithinDeadline(ctx, pool.Path, func() (string, error) { return storage.claim(ctx) }); err != nil {
 			return model.Errorf(model.Usage, "add pool %s on node %s: %v", name, m.node, err)
 		}
-		for other, existing := range pools {
-			if other != name && existing.ID == pool.ID && pool.Kind == "" {
+		for other, mapped := range pools {
+			if other != name && mapped.ID == pool.ID && pool.Kind == "" {
 				return model.Errorf(model.Conflict, "add pool %s: %s holds pool %s", name, pool.Path, other).
 					WithHint("If that pool has moved, run `vmctl pool add %s %s`.", other, pool.location())
 			}
@@ -300,7 +310,7 @@ func (m *Manager) Add(ctx context.Context, name, location string, options Option
 	switch {
 	case options.Default:
 		err = m.defaults.Set("disks", &name)
-	case defaultName == name:
+	case defaultName == name && !options.Replace && !existing.IsDetached: // a repair changes no choice
 		err = m.defaults.Set("disks", nil)
 	}
 	return errors.Join(err, m.load())

@@ -23,7 +23,7 @@ type Status struct {
 
 	Granularity int64  `msgpack:"granularity,omitempty"` // if not 0, every disk's size must be a multiple
 	InMemory    bool   `msgpack:"in_memory,omitempty"`   // the pool is on a tmpfs
-	IsEncrypted bool `msgpack:"encrypted,omitempty"` // false also if vmctl cannot tell
+	IsEncrypted bool   `msgpack:"encrypted,omitempty"`   // false also if vmctl cannot tell
 	ID          string `msgpack:"id,omitempty"`
 	Server      string `msgpack:"server,omitempty"` // the file server, or "" for a local file system
 	// Neighbours are the IDs of other nodes' pools in the same directory, which is therefore shared.
@@ -108,6 +108,10 @@ func (m *Manager) ProblemAt(ctx context.Context, path string) string {
 }
 
 func (m *Manager) check(ctx context.Context, name string, pool definition) Status {
+	if pool.IsDetached {
+		return Status{Name: name, Location: pool.location(), ID: pool.ID, Problem: detachedProblem(name, pool)}
+	}
+
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	storage := m.storage(pool)

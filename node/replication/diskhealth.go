@@ -147,7 +147,7 @@ func (s *Secondary) watchStorage(ctx context.Context) {
 	for failedBefore := false; ctx.Err() == nil; {
 		now, changed := s.guest.Watch()
 		problem := ""
-		if now.LocalState().Prepared != 0 && now.ShouldRun() {
+		if now.LocalState().Prepared != 0 && now.ShouldRun() && s.detachedDisk() == "" {
 			probeCtx, cancel := context.WithTimeout(ctx, storageProbeTimeout)
 			problem = s.probeImages(probeCtx, false)
 			cancel()

@@ -33,6 +33,10 @@ const deviceWait = 5 * time.Minute
 // unmountedDisk describes a disk whose volume is locked or not mounted yet, or returns "". Creating a
 // new image there would fill the wrong file system, and the mount would later hide the image.
 func (s *Secondary) unmountedDisk() string {
+	if detached := s.detachedDisk(); detached != "" {
+		return detached
+	}
+
 	local := s.guest.State().LocalState()
 	disks := slices.Concat(local.Relocated, local.FormerLocations)
 	for _, f := range local.UserFiles {

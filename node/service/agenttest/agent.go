@@ -42,7 +42,7 @@ type Agent struct {
 
 	// The site's lock guards these.
 	missingPrerequisite error
-	encrypted []string
+	encrypted           []string
 	pretendedInfo       *cluster.NodeInfo
 }
 

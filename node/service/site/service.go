@@ -34,7 +34,7 @@ const (
 type Deps struct {
 	Notifier *events.Notifier
 	Pools    *pool.Manager
-	Storage *storage.Service
+	Storage  *storage.Service
 	// Console returns the options with which the user has enabled this host's web console, or nil.
 	Console    func() (*api.ConsoleOptions, error)
 	BackupDirs func() ([]string, error)

@@ -91,6 +91,7 @@ func (s *Service) AddPool(ctx context.Context, options api.PoolOptions) (api.Poo
 		return api.Pool{Name: options.Name, Node: s.Node, Location: location, Shared: shared, Default: options.Default}, err
 	}
 	settings := pool.Options{Default: options.Default, Shared: options.Shared, Replace: options.Replace}
+	wasDetached := s.pools.IsDetached(options.Name)
 	isMoved, leftBehind, err := s.movePool(ctx, options)
 	if err != nil {
 		return api.Pool{}, err
@@ -102,6 +103,11 @@ func (s *Service) AddPool(ctx context.Context, options api.PoolOptions) (api.Poo
 		return api.Pool{}, err
 	}
 	status, _ := s.pools.Refresh(context.WithoutCancel(ctx)).Find(options.Name)
+	if wasDetached || options.Replace {
+		for _, g := range s.guestsIn(options.Name) {
+			g.Secondary.FollowAttach(context.WithoutCancel(ctx))
+		}
+	}
 	s.Journal.Record(events.Info, "pool-added", "", fmt.Sprintf("pool %s is %s on this node", status.Name, status.Location))
 	view := viewPools(s.Node, pool.Statuses{status})[0]
 	if view.Warnings = warnings; status.Problem != "" {

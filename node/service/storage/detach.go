@@ -1,0 +1,84 @@
+package storage
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"vmctl/node/api"
+	"vmctl/node/events"
+	"vmctl/node/guest"
+	"vmctl/node/pool"
+	"vmctl/node/records"
+)
+
+// releaseTimeout limits the wait for the standbys of a detached pool to end.
+const releaseTimeout = 30 * time.Second
+
+// DetachPool closes this node's replicas in a pool, and keeps them closed until the pool is added again.
+func (s *Service) DetachPool(ctx context.Context, name string) (api.Pool, error) {
+	warnings, err := s.markDetached(name)
+	if err != nil {
+		return api.Pool{}, err
+	}
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+	defer cancel()
+	defer s.Peers.TriggerSync()
+	status, _ := s.pools.Refresh(ctx).Find(name)
+	s.Journal.Record(events.Warning, "pool-detached", "", "pool "+name+" was detached on this node, and its replicas protect no guest")
+
+	for _, g := range s.guestsIn(name) {
+		err := g.Secondary.ReleaseDetached(ctx)
+		if err != nil || g.IsRunning() || g.State().PendingFailover() != nil {
+			return api.Pool{}, api.Errorf(api.Conflict, "detach pool %s: %s still uses it", name, g.Name()).
+				WithHint("Leave the drive in place. Run `vmctl node maintenance on`, and repeat the command.")
+		}
+	}
+
+	view := viewPools(s.Node, pool.Statuses{status})[0]
+	view.Warnings = warnings
+	return view, nil
+}
+
+// markDetached refuses while the pool is in use, or may have the only current copy of a guest. Its warnings name the older
+// copies that it may hold.
+func (s *Service) markDetached(name string) (warnings []string, _ error) {
+	defer s.capacity.LockAdmission()()
+	if slices.ContainsFunc(s.capacity.Provisioning.DiskPaths(), func(path string) bool { return s.pools.Of(path) == name }) {
+		return nil, api.Errorf(api.Conflict, "detach pool %s: a guest is being created in it", name).WithHint("Try again when that is done.")
+	}
+
+	for _, g := range s.guestsIn(name) {
+		switch {
+		case g.IsOwner() && (g.IsRunning() || g.ShouldRun()):
+			return nil, api.Errorf(api.Conflict, "detach pool %s: %s runs from it", name, g.Name()).
+				WithHint("First run `vmctl node maintenance on`, or stop that guest.")
+		case g.IsOwner():
+			return nil, api.Errorf(api.Unsafe, "detach pool %s: it holds the disks of the stopped guest %s", name, g.Name()).
+				WithHint("First run `vmctl node maintenance on`. If the disks are lost, remove the guest.")
+		case !s.Peers.IsReachable(g.OwnerName()):
+			return nil, api.Errorf(api.Unsafe, "detach pool %s: it may have the only copy of %s, because node %s does not answer", name, g.Name(), g.OwnerName()).
+				WithHint("First bring that node back, or recover the guest; `vmctl status` says how.")
+		}
+
+		diverged, _ := g.Secondary.Diverged.LastKnown()
+		if slices.ContainsFunc(diverged, func(d records.DivergedDisks) bool { return !d.ReplicaComplete && !d.Superseded }) {
+			return nil, api.Errorf(api.Unsafe, "detach pool %s: the diverged disks of %s may have the only copy of some writes", name, g.Name()).
+				WithHint("First export and remove them; see `vmctl vm diverged %s`.", g.Name())
+		}
+		if len(diverged) > 0 {
+			warnings = append(warnings, fmt.Sprintf("the diverged disks of %s may be lost with the pool's storage; see `vmctl vm diverged %[1]s`", g.Name()))
+		}
+	}
+	return warnings, s.pools.Detach(name)
+}
+
+// guestsIn returns the guests that have a file in one of this node's pools that can be detached.
+func (s *Service) guestsIn(name string) []*guest.Guest {
+	return slices.DeleteFunc(s.Guests.List(), func(g *guest.Guest) bool {
+		isInPool := func(path string) bool { return s.pools.Of(path) == name }
+		return s.pools.IsShared(name) || !slices.ContainsFunc(externalFiles(g), isInPool)
+	})
+}
