@@ -42,7 +42,13 @@ func TestUnprotectingDeletesTheReplica(t *testing.T) {
 	if err := os.Rename(file+".away", file); err != nil {
 		t.Fatal(err)
 	}
-	b.wantNoDisks(t, db)
+
+	// Another program has handled the owner's file and may have changed it, so the replica is set aside.
+	eventually(t, "the replica of db to become diverged disks", func() bool {
+		kept, _ := filepath.Glob(filepath.Join(b.config.StateDir, "guests", db.UUID, "kept-*", "*.raw"))
+		left, _ := os.ReadDir(b.diskDir(db.UUID))
+		return len(kept) == 1 && len(left) == 0
+	})
 	if _, err := a.Change(t.Context(), "web", []byte("protection: {level: restart}")); err != nil {
 		t.Fatal(err)
 	}
