@@ -1,7 +1,9 @@
 package vm
 
 import (
+	"errors"
 	"fmt"
+	"os"
 
 	"vmctl/vm/flash"
 	"vmctl/vm/specs"
@@ -17,11 +19,32 @@ func (h Host) syncsFlash(s specs.Spec) bool {
 
 // flashSyncerConfig returns nil for a QEMU without the filter.
 func flashSyncerConfig(r StartRequest) *flash.Config {
-	d, hasFlash := r.Spec.FirmwareDisk()
-	if !hasFlash || !r.Options.SyncsFlash {
+	if !r.Options.SyncsFlash {
 		return nil
 	}
-	return &flash.Config{Socket: r.Layout.flashSyncerSocket(), Image: r.Layout.DiskFile(d, r.Options.UseReplicaDisks).Path}
+	return &flash.Config{Socket: r.Layout.flashSyncerSocket(), Image: r.Layout.flashImageLink()}
+}
+
+// prepareFlash links the image that a new QEMU will use.
+func prepareFlash(r StartRequest) error {
+	d, hasFlash := r.Spec.FirmwareDisk()
+	if !hasFlash {
+		return nil
+	}
+	return r.Layout.LinkFlashImage(r.Layout.DiskFile(d, r.Options.UseReplicaDisks).Path)
+}
+
+// LinkFlashImage names the image that the guard syncs from now on.
+func (l Layout) LinkFlashImage(path string) error {
+	next := l.flashImageLink() + ".next"
+	err := errors.Join(removeFile(next), os.Symlink(path, next))
+	if err == nil {
+		err = os.Rename(next, l.flashImageLink())
+	}
+	if err != nil {
+		return fmt.Errorf("link the file of the UEFI variables: %w", err)
+	}
+	return nil
 }
 
 // flashArguments returns the QEMU arguments that make the node top the UEFI flash.

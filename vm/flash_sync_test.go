@@ -29,7 +29,16 @@ func TestCommitOfAUEFIVariableIsDurable(t *testing.T) {
 	must(t, err)
 	defer image.Close()
 
-	flash := BlockDevice{Monitor: m.monitor}
+	isCached := func(file *os.File) bool {
+		var cache unix.Cachestat_t
+		err := unix.Cachestat(uint(file.Fd()), &unix.CachestatRange{}, &cache, 0)
+		needtest.That(t, err == nil, "cachestat, of Linux 6.5")
+		return cache.Dirty+cache.Writeback > 0
+	}
+	write := func(arguments string) {
+		must(t, BlockDevice{Monitor: m.monitor}.executeHMP(t.Context(), `qemu-io -d /machine/system.flash0 "write -q `+arguments+`"`))
+	}
+
 	for _, step := range []struct {
 		write    string
 		isCommit bool
@@ -39,13 +48,20 @@ func TestCommitOfAUEFIVariableIsDurable(t *testing.T) {
 		{"-P 0x7f 64k 512", false},
 		{"-P 0x3f 64k 512", true},
 	} {
-		must(t, flash.executeHMP(t.Context(), `qemu-io -d /machine/system.flash0 "write -q `+step.write+`"`))
-
-		var cache unix.Cachestat_t
-		err := unix.Cachestat(uint(image.Fd()), &unix.CachestatRange{}, &cache, 0)
-		needtest.That(t, err == nil, "cachestat, of Linux 6.5")
-		if step.isCommit && cache.Dirty+cache.Writeback > 0 {
-			t.Errorf("%d pages are only in the cache after write %s", cache.Dirty+cache.Writeback, step.write)
+		write(step.write)
+		if step.isCommit && isCached(image) {
+			t.Errorf("pages are only in the cache after write %s", step.write)
 		}
+	}
+
+	moved, err := os.Create(image.Name() + ".moved")
+	must(t, err)
+	defer moved.Close()
+	_, err = moved.WriteString("variables")
+	must(t, err)
+	must(t, r.Layout.LinkFlashImage(moved.Name()))
+	write("-P 0x1f 64k 512")
+	if isCached(moved) {
+		t.Error("the guard has not followed the image to another file")
 	}
 }

@@ -100,6 +100,9 @@ func (l Layout) tpmRelaySocket() string { return filepath.Join(l.Runtime, "gtpm.
 // flashSyncerSocket returns the path of the socket on which QEMU reports its writes to the UEFI flash; see package flash.
 func (l Layout) flashSyncerSocket() string { return filepath.Join(l.Runtime, "uefi.sock") }
 
+// flashImageLink returns the path of the link through which the guard finds the flash's image.
+func (l Layout) flashImageLink() string { return filepath.Join(l.Runtime, "uefi.image") }
+
 // tpmWorkingDir returns the directory in which swtpm works. Its name matches the AppArmor rule for
 // temporary TPMs, of which hosts may have their own copies.
 func (l Layout) tpmWorkingDir() TPMDir { return TPMDir(filepath.Join(l.Runtime, "t-0", "tpm")) }

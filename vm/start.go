@@ -77,7 +77,8 @@ func Start(ctx context.Context, p Platform, request StartRequest) (_ *Machine, e
 	undo.add(func() error { return clearRuntime(request.Layout) })
 	seedErr := WriteCloudInitSeed(request.Spec, request.Layout)
 	kernelErr := writeKernelConfig(request.Spec, request.Layout)
-	if err := errors.Join(seedErr, kernelErr, prepareTPM(ctx, request), writeCephConfig(ctx, request.Spec, request.Layout)); err != nil {
+	flashErr := prepareFlash(request)
+	if err := errors.Join(seedErr, kernelErr, flashErr, prepareTPM(ctx, request), writeCephConfig(ctx, request.Spec, request.Layout)); err != nil {
 		return nil, err
 	}
 	request.Options.NoSATATrim = !request.Host.offersSATATrim(request.Spec)
@@ -282,7 +283,7 @@ func clearRuntime(l Layout) error {
 	for _, path := range []string{
 		l.AgentQMPSocket(), l.GuardQMPSocket(), l.SerialSocket(), l.GuestAgentSocket(), l.VNCSocket(), l.CloudInitSeedPath(), l.TPMSocket(),
 		l.CephConfigPath(), l.GuardConfigPath(), l.UnreliableDirtyTrackingMarker(), l.ActivityLogInvalidatorSocket(), l.tpmRelaySocket(),
-		l.kernelConfigPath(), l.flashSyncerSocket(),
+		l.kernelConfigPath(), l.flashSyncerSocket(), l.flashImageLink(),
 	} {
 		errs = append(errs, removeFile(path))
 	}

@@ -4,10 +4,12 @@ package e2e
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"vmctl/packaging/lab"
+	"vmctl/vm/disk"
 )
 
 // TestMigrateUEFIKeepsReplicaInSync checks a guest whose flash QEMU rewrites as soon as it continues.
@@ -16,9 +18,12 @@ func TestMigrateUEFIKeepsReplicaInSync(t *testing.T) {
 	s.vmctl("vm", "create", lab.GuestName, "--memory", "128M", "--disk", "1M", "--firmware", "uefi", "--protection", "resume", "--start")
 	s.waitState(lab.ReplicaSynced)
 
-	_, err := s.host.RunVmctl(t.Context(), "vm", "disk", "move", lab.GuestName, "firmware", s.dir)
-	if err == nil || !strings.Contains(err.Error(), "UEFI variables") {
-		t.Errorf("the flash has left the file that the guard syncs: %v", err)
+	pool := t.TempDir()
+	s.vmctl("vm", "disk", "move", lab.GuestName, "firmware", pool)
+	links, err := filepath.Glob(filepath.Join(filepath.Dir(s.host.APISocket()), "g", "*", "uefi.image"))
+	s.must(err)
+	if len(links) != 1 || filepath.Dir(disk.FollowSymlinks(links[0])) != pool {
+		t.Errorf("the guard does not follow the flash to %s through %q", pool, links)
 	}
 
 	t.Log(s.vmctl("migrate", lab.GuestName))

@@ -306,7 +306,7 @@ func (s *DiskRelocator) settleAndResume(ctx context.Context, m *state.Machine, d
 		for {
 			settled, err := s.settleDisk(ctx, m, i)
 			if settled {
-				cleanupErr = errors.Join(cleanupErr, err)
+				cleanupErr = errors.Join(cleanupErr, err, s.followFlash(i))
 				break
 			}
 			if ctx.Err() != nil || errors.Is(err, vm.ErrMonitorClosed) {
@@ -326,6 +326,15 @@ func (s *DiskRelocator) settleAndResume(ctx context.Context, m *state.Machine, d
 		}
 	}
 	return errors.Join(cleanupErr, s.guest.UpdateLocalState(func(p *records.LocalState) { p.PausedForRelocation = false }))
+}
+
+// followFlash has the guard sync the present file of disk i, if that holds the UEFI variables.
+func (s *DiskRelocator) followFlash(i int) error {
+	d := s.guest.Spec().Disks[i]
+	if d.Bus != specs.BusFirmware {
+		return nil
+	}
+	return s.guest.Layout.LinkFlashImage(s.guest.DiskFile(d).Path)
 }
 
 // settleDisk makes the stored state and QEMU agree on the file of disk i, and reports whether they

@@ -3,11 +3,11 @@ package flash
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"os"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -27,30 +27,30 @@ const (
 // Config holds the paths of a Syncer.
 type Config struct {
 	Socket string `json:"socket"` // to which QEMU connects
-	Image  string `json:"image"`
+	Image  string `json:"image"`  // a symbolic link, which the agent changes when the image moves
 }
 
 // Syncer serves one QEMU.
 type Syncer struct {
 	listener net.Listener
-	image    *os.File
+	image    *byte // the path, as the kernel takes it
 	log      *slog.Logger
 	commits  Commits
 
 	isFailing bool
 }
 
-// Listen opens the image, and creates the socket for a QEMU that runs as user.
+// Listen creates the socket for a QEMU that runs as user.
 func Listen(config Config, user int, log *slog.Logger) (*Syncer, error) {
-	image, err := os.Open(config.Image)
+	image, err := unix.BytePtrFromString(config.Image)
 	if err != nil {
-		return nil, fmt.Errorf("open the UEFI variables: %w", err)
+		return nil, fmt.Errorf("name the file of the UEFI variables: %w", err)
 	}
 
 	_ = os.Remove(config.Socket) // a guard that was killed leaves it behind
 	listener, err := net.Listen("unix", config.Socket)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("create the socket of the UEFI flash: %w", err), image.Close())
+		return nil, fmt.Errorf("create the socket of the UEFI flash: %w", err)
 	}
 
 	// Where this is denied, QEMU gets no user of its own either.
@@ -60,8 +60,6 @@ func Listen(config Config, user int, log *slog.Logger) (*Syncer, error) {
 
 // Run serves the first connection until it ends or ctx is done.
 func (s *Syncer) Run(ctx context.Context) {
-	defer s.image.Close()
-
 	stop := context.AfterFunc(ctx, func() { _ = s.listener.Close() })
 	defer stop()
 	qemu, err := s.listener.Accept()
@@ -78,11 +76,23 @@ func (s *Syncer) Run(ctx context.Context) {
 
 // sync does not pass a failure on, because QEMU could not tell the firmware.
 func (s *Syncer) sync() {
-	err := unix.Fdatasync(int(s.image.Fd()))
+	err := syncFile(s.image)
 	if err != nil && !s.isFailing {
 		s.log.Error("cannot sync the UEFI variables", "error", err)
 	}
 	s.isFailing = err != nil
+}
+
+// syncFile opens the file anew, so that it follows a move and keeps no volume busy. unix.Open would allocate.
+func syncFile(path *byte) error {
+	dir := unix.AT_FDCWD
+	fd, _, errno := unix.Syscall(unix.SYS_OPENAT, uintptr(dir), uintptr(unsafe.Pointer(path)), unix.O_RDONLY|unix.O_CLOEXEC)
+	if errno != 0 {
+		return errno
+	}
+	defer unix.Close(int(fd))
+
+	return unix.Fdatasync(int(fd))
 }
 
 // writeLog is the log of the filter, in the format of Linux's dm-log-writes. QEMU appends an entry once the image has the write.

@@ -167,10 +167,6 @@ func (m *Mover) plan(ctx context.Context, g *guest.Guest, diskName string,
 	if err := g.RefuseIf(ctx, "move a disk of", guest.DisksUnsettled, guest.DamagedImage); err != nil {
 		return status, relocation, err
 	}
-	if spec.Disks[relocation.Disk].Bus == specs.BusFirmware && g.IsRunning() { // its guard would go on syncing the former file
-		return status, relocation, api.Errorf(api.Conflict, "move disk %s of %s: UEFI variables move only while their guest is stopped", diskName, spec.Name).
-			WithHint("First stop it with `vmctl vm stop %s`.", spec.Name)
-	}
 	if options.Directory == api.OriginalFile {
 		return m.planReturn(ctx, g, relocation.Disk, options)
 	}
