@@ -107,6 +107,20 @@ func TestLockOutlivesAChangeOfItsTarget(t *testing.T) {
 	}
 }
 
+func TestLockedTargetGetsANewKey(t *testing.T) {
+	t.Parallel()
+	_, _, options := newBucket(t)
+	b := newFixture(t)
+	b.addTarget(options, new(lockSeconds))
+
+	const key = "a key that no lost host knows"
+	_, err := b.Rekey(t.Context(), "cloud", api.RekeyOptions{Key: key})
+	b.Must(err)
+	if p := b.target("cloud"); p.Key != key || p.Lock == 0 {
+		t.Errorf("the target has the key %q, and the lock %v", p.Key, p.Lock)
+	}
+}
+
 func TestLockIsRefusedWhereItCannotWork(t *testing.T) {
 	t.Parallel()
 	fake, server, bucket := newBucket(t)

@@ -165,7 +165,7 @@ func (rp *Repositories) openAfresh(ctx context.Context, p records.BackupTarget) 
 // putKeyFirst makes key the target's key, unless its record has changed since p was read.
 func (c *Catalog) putKeyFirst(p records.BackupTarget, key string) error {
 	return c.update(records.BackupTargetKey(p.Name), func(r *records.BackupCatalogEntry) error {
-		if r.Target == nil || *r.Target != p {
+		if r.Target == nil || *r.Target != withoutLock(p) {
 			return records.ChangedMeanwhileError("target " + p.Name)
 		}
 		r.Target.Key, r.Target.OtherKeys = key, keysExcept(p, key)
