@@ -125,3 +125,16 @@ func TestOnlyCopyIsNotDetached(t *testing.T) {
 		}
 	})
 }
+
+func TestCopyOfALostPoolIsNotDetached(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		dir := addDrives(s)
+		createWithData(s, specs.ProtectRestart)
+		s.Must(os.RemoveAll(dir))
+		s.A.Pools.Refresh(t.Context())
+		settle()
+		if result := clitest.Run(s.B, "vmctl pool detach fast"); !strings.Contains(result.Stderr, "only copy of db") {
+			t.Errorf("the command exits with %d: %s", result.ExitCode, result.Output())
+		}
+	})
+}

@@ -61,6 +61,9 @@ func (s *Service) markDetached(name string) (warnings []string, _ error) {
 		case !s.Peers.IsReachable(g.OwnerName()):
 			return nil, api.Errorf(api.Unsafe, "detach pool %s: it may have the only copy of %s, because node %s does not answer", name, g.Name(), g.OwnerName()).
 				WithHint("First bring that node back, or recover the guest; `vmctl status` says how.")
+		case slices.ContainsFunc(s.Peers.Info(g.OwnerName()).Pools, func(p pool.Status) bool { return p.Problem != "" }):
+			return nil, api.Errorf(api.Unsafe, "detach pool %s: it may have the only copy of %s, because a pool of node %s is unavailable", name, g.Name(), g.OwnerName()).
+				WithHint("First repair that pool, or recover the guest; `vmctl status` says how.")
 		}
 
 		diverged, _ := g.Secondary.Diverged.LastKnown()
