@@ -120,7 +120,7 @@ func (s *Service) publish(published *hostRecord, others []hostRecord) (lacking i
 	}
 
 	// The hosts that are gone come first, so that a crash cannot hide the change of the file.
-	hasChanged := published != nil && !own.Notify.HasSameTargets(published.Notify)
+	hasChanged := published != nil && s.settings.file.Notify != nil && !own.Notify.HasSameTargets(published.Notify)
 	for i, host := range others {
 		if !s.isGone(host) {
 			continue

@@ -168,6 +168,20 @@ func TestTargetsOfAFormerHostEndWithTheNextChange(t *testing.T) {
 	})
 }
 
+func TestHostReturnsToTheTargetsOfAFormerHost(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		former, own := newPager(t), newPager(t)
+		setNotify(s.A, former.config())
+		setNotify(s.B, own.config())
+		removeDead(s, s.A, s.B)
+		join(s.A, s.B)
+
+		setNotify(s.B, nil)
+		wantTargets(s.A, former)
+		wantTargets(s.B, former)
+	})
+}
+
 func TestMissingProgramOfTheSiteRaisesAnAlarm(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 		p := newPager(t)
