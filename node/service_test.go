@@ -116,7 +116,9 @@ func TestNotifications(t *testing.T) {
 		{Webhook: recorder.URL, Least: events.NotifySeverityAlarm},
 		{Exec: program, Least: events.NotifySeverityAlarm},
 	}
-	a, b := runAgent(t, config), startAgent(t, "b")
+	silent := newConfig(t, "b")
+	silent.Notify = events.NotifyConfig{} // otherwise it would use the site's targets
+	a, b := runAgent(t, config), runAgent(t, silent)
 	join(t, a, b)
 	b.stop()
 	eventually(t, "the webhook to hear of the failure", recorder.has("peer-loston"))
