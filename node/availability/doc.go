@@ -7,6 +7,6 @@
 //   - A guest is up only while a watch says so. Missing facts make time unknown.
 //   - Where hosts disagree, the owner with the higher epoch is right.
 //   - The time after the loss of an owner is downtime only if another host was watching, and a failover or the owner's next boot
-//     has shown that the guest did not go on.
+//     has shown that the guest did not continue.
 //   - The order of the facts does not matter, and neither do duplicates.
 package availability

@@ -9,7 +9,7 @@ import (
 	"vmctl/vm/specs"
 )
 
-// Resumed memory goes on using the addresses that it had, while its NICs stay on their present networks.
+// Resumed memory keeps using the addresses that it had, while its NICs stay on their present networks.
 
 // hasFormerAddresses reports whether cloud-init has given a guest addresses that it no longer gives it.
 func hasFormerAddresses(then, now *cloudinit.CloudInit) bool {
