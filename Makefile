@@ -74,7 +74,7 @@ deps:
 .PHONY: s3
 s3:
 	@$(ALONE) command -v weed versitygw >/dev/null || { command -v micromamba >/dev/null && micromamba create -y -q -p "$(S3)" -c conda-forge seaweedfs; } || \
-	  GOBIN="$(S3)/bin" go install github.com/versity/versitygw/cmd/versitygw@v1.8.0
+	  GOBIN="$(S3)/bin" go install github.com/versity/versitygw/cmd/versitygw@v1.12.0
 
 # $(call unpack,PACKAGE,DIR) extracts a server's package into a new directory, and does not install it.
 unpack = { rm -rf "$(2).half" && mkdir -p "$(2).half" && cd "$(2).half" && \
@@ -219,9 +219,9 @@ javascript: javascript-tools ## ESLint, tsc and `node --test` for the web consol
 	$(GOTEST) ./packaging/testenv/javascript
 javascript-tools:
 	@$(ALONE) cmp -s node/web/package-lock.json $(JAVASCRIPT)/installed || { \
-	  { command -v npm >/dev/null || packaging/testenv/install.sh npm; } && \
+	  { command -v npm >/dev/null || { echo "cannot check the web console: install Node.js 26 or later" >&2; false; }; } && \
 	  mkdir -p $(JAVASCRIPT) && cp node/web/package*.json $(JAVASCRIPT) && cd $(JAVASCRIPT) && \
-	  npm ci --include=dev --ignore-scripts --no-audit --no-fund --loglevel=error && cp package-lock.json installed; } $(OR_LEAVE_OUT)
+	  npm ci --engine-strict --include=dev --ignore-scripts --no-audit --no-fund --loglevel=error && cp package-lock.json installed; } $(OR_LEAVE_OUT)
 
 .PHONY: fuzz
 fuzz: ## fuzz each decoder for FUZZTIME

@@ -27,5 +27,8 @@ jobs:
       - uses: actions/setup-go@v5
         with:
           go-version-file: go.mod
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: mount -o remount,exec /dev/shm
       - run: .ci/run

@@ -133,11 +133,11 @@ test-ansible: guest ## the Ansible collection
 	$(GOTEST) -tags long -v ./node/e2e/ansible | grep -v '^=== '
 
 # The web console in Debian's Chromium; screenshots of its pages are written to dist/console.
-AXE := $(CURDIR)/.cache/axe-core-4.14.1
+AXE := $(CURDIR)/.cache/axe-core-4.14.2
 .PHONY: test-console
-test-console: PACKAGES += glewlwyd sqlite3 chromium fonts-inter fonts-dejavu-core $(if $(shell command -v npm),,npm)
+test-console: PACKAGES += glewlwyd sqlite3 chromium fonts-inter fonts-dejavu-core
 test-console: guest ## the web console in Chromium
-	@test -f "$(AXE)"/axe.min.js || { mkdir -p "$(AXE)" && cd "$(AXE)" && tar -xzf "$$(npm pack --silent axe-core@4.14.1)" --strip-components 1; }
+	@test -f "$(AXE)"/axe.min.js || { mkdir -p "$(AXE)" && cd "$(AXE)" && tar -xzf "$$(npm pack --silent axe-core@4.14.2)" --strip-components 1; }
 	$(GOTEST) -tags long -v ./node/e2e/console -console.axe "$(AXE)"/axe.min.js | grep -v '^=== '
 
 # Sixty power cuts under PostgreSQL, on drives that lose what was not flushed.

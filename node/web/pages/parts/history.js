@@ -6,7 +6,7 @@ import { Card, Item, useList } from './operate.js';
 import { t } from '../words.js';
 import { history } from '../words/hosts.js';
 
-/** @typedef {{ id: string, node: string, user?: string, started: string, ended: string, outcome: keyof tones, reason?: string }} FinishedJob */
+/** @typedef {{ id: string, node: string, user?: string, started: string, ended: string, outcome: keyof typeof tones, reason?: string }} FinishedJob */
 
 const tones = { done: 'good', failed: 'bad', cancelled: 'idle' };
 const pageSize = 20;
