@@ -13,7 +13,7 @@ import (
 	"strings"
 	"unicode"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 
 	"vmctl/node/api"
 	"vmctl/vm/cloudinit"

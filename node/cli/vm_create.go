@@ -9,7 +9,7 @@ import (
 	"text/tabwriter"
 
 	"github.com/urfave/cli/v2"
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 
 	"vmctl/node/api"
 	"vmctl/vm/parse"

@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"github.com/google/renameio/v2"
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 
 	"vmctl/node/api"
 	"vmctl/node/throttle"

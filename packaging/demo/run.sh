@@ -19,7 +19,7 @@ why_no_lab() {
 	fi
 }
 
-command -v go >/dev/null || { echo "cannot build vmctl: install Go 1.26 or later" >&2; exit 1; }
+command -v go >/dev/null || { echo "cannot build vmctl: install Go 1.27 or later" >&2; exit 1; }
 
 missing=$(why_no_lab)
 if [ -z "$missing" ] && $install "${lab_packages[@]}"; then

@@ -13,7 +13,7 @@ import (
 	"unicode/utf16"
 	"unicode/utf8"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 
 	"vmctl/store/needtest"
 )
@@ -154,7 +154,7 @@ func TestCheck(t *testing.T) {
 		"a key must be one line of text": {User: "anna", SSHKeys: []string{key + "\nruncmd: [reboot]"}},
 		"bytes together":                 {User: "anna", SSHKeys: []string{key + " " + strings.Repeat("x", maxTextSize)}},
 		"begin with #cloud-config":       {UserData: "packages: [nginx]"},
-		"line 2":                         {UserData: "#cloud-config\na: [\n"},
+		"line 3":                         {UserData: "#cloud-config\na: [\n"},
 		"a mapping is expected":          {UserData: "#cloud-config\n- a\n"},
 		"but the limit is":               {UserData: "#!" + strings.Repeat("x", maxTextSize)},
 		"is not UTF-8 text":              {UserData: "#!\xff"},

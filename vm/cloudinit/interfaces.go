@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"strconv"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 
 	"vmctl/vm/parse"
 )

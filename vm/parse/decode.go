@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 // ErrEmpty means that a file contains no document.
@@ -62,10 +62,10 @@ func (d Document) Decode(into any, hints ErrorHints) error {
 	top := reflect.TypeOf(into).Elem()
 	r := normalizer{hints: hints, top: top}
 	r.walk(d.root, top, "")
-	var typed *yaml.TypeError
-	if err := d.root.Decode(into); errors.As(err, &typed) {
-		for _, text := range typed.Errors {
-			r.problems = append(r.problems, hints.explain(text))
+	err := d.root.Decode(into)
+	if refused, ok := errors.AsType[*yaml.LoadErrors](err); ok {
+		for _, value := range refused.Errors {
+			r.addProblem(value.Mark.Line, "%s", hints.explain(value.Message))
 		}
 	} else if err != nil {
 		r.problems = append(r.problems, strings.TrimPrefix(err.Error(), "yaml: "))
@@ -76,14 +76,14 @@ func (d Document) Decode(into any, hints ErrorHints) error {
 	return nil
 }
 
-var typeErrorPattern = regexp.MustCompile("^(line \\d+: )cannot unmarshal !!\\w+ ?(`.*`)? ?into (\\S+)$")
+var typeErrorPattern = regexp.MustCompile("^cannot construct !!\\w+ ?(`.*`)? ?into (\\S+)$")
 
 // explain rewrites a type error from the YAML decoder in user-facing terms.
 func (w ErrorHints) explain(text string) string {
 	all := maps.Clone(builtinExpected)
 	maps.Copy(all, w.ExpectedValueByType)
-	if m := typeErrorPattern.FindStringSubmatch(text); m != nil && all[m[3]] != "" {
-		return m[1] + strings.TrimPrefix(m[2]+": ", ": ") + all[m[3]] + " is expected here"
+	if m := typeErrorPattern.FindStringSubmatch(text); m != nil && all[m[2]] != "" {
+		return strings.TrimPrefix(m[1]+": ", ": ") + all[m[2]] + " is expected here"
 	}
 	return text
 }

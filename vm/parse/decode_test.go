@@ -57,12 +57,12 @@ func TestDecode(t *testing.T) {
 // reported.
 func TestDecodeRejects(t *testing.T) {
 	for file, want := range map[string]string{
-		" name: a\ncount: 2\n":            "continues after the end",
+		" name: a\ncount: 2\n":            "line 2: did not find expected <document start>; the usual causes are uneven indentation",
 		"name: a\n...\ncount: 2\n":        "line 3: a second YAML document",
 		"name: a\n---\ncount: 2\n":        "line 3: a second YAML document",
-		"name: [\n":                       "line 1",
-		"name: a\n count: 2\n":            "line 2 or below: mapping values are not allowed in this context; the usual causes are uneven indentation",
-		"# x\n\tname: a\n":                "line 2 or below: found character that cannot start any token; the usual causes are uneven indentation, a tab",
+		"name: [\n":                       "line 2: did not find expected node content",
+		"name: a\n count: 2\n":            "line 2: mapping values are not allowed in this context; the usual causes are uneven indentation",
+		"# x\n\tname: a\n":                "line 2: found a tab character where an indentation space is expected; the usual causes are uneven indentation, a tab",
 		"name: a\n# k\xfcche\n":           `line 2: "# k\xfcche" is not UTF-8`,
 		"name:a\n":                        "line 1: `name:a`: a thing is expected here",
 		"name: a\ncount:2\n":              "line 2 or below: could not find expected ':'",
@@ -90,9 +90,9 @@ func TestDecodeRejects(t *testing.T) {
 func TestSyntaxErrorBlamesNoValidLine(t *testing.T) {
 	const valid = "name: web\nnics:\n  - type: user\n    forward:\n      - tcp:127.0.0.1:8080:80\n"
 	for file, want := range map[string]string{
-		valid + " memory: 32M\n":                          "line 5 or below: did not find expected key",
-		"name: a\n---\n" + valid + "memory: a: b\n":       "line 8 or below: mapping values are not allowed",
-		"script: |\n  make\n  \tall\n  a:b\nname: a: b\n": "line 5 or below: mapping values are not allowed",
+		valid + " memory: 32M\n":                          "line 6: did not find expected key",
+		"name: a\n---\n" + valid + "memory: a: b\n":       "line 8: mapping values are not allowed",
+		"script: |\n  make\n  \tall\n  a:b\nname: a: b\n": "line 5: mapping values are not allowed",
 	} {
 		err := DecodeYAML([]byte(file), new(whole), ErrorHints{})
 		if err == nil || !strings.HasPrefix(err.Error(), want) {

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 
 	"vmctl/vm/redact"
 )
@@ -177,10 +177,19 @@ func checkUTF8(source []byte) error {
 	return nil
 }
 
-// syntaxError returns the parser's message. Its line is where the enclosing block begins, or the last one that it could read.
+// syntaxError returns the parser's message. The scanner may give up lines after the beginning of the faulty key or text.
 func syntaxError(err error) Problems {
-	message := leadingLine.ReplaceAllString(strings.TrimPrefix(err.Error(), "yaml: "), "$0 or below")
-	return Problems{message + "; the usual causes are uneven indentation, a tab, missing quotes, or no ordinary space after a colon"}
+	fault, ok := errors.AsType[*yaml.LoadError](err)
+	if !ok {
+		return Problems{err.Error()}
+	}
+
+	place := fmt.Sprintf("line %d", fault.Mark.Line)
+	if begin := fault.ContextMark.Line; fault.Stage == yaml.ScannerStage && begin > 0 && begin < fault.Mark.Line {
+		place = fmt.Sprintf("line %d or below", begin)
+	}
+	const causes = "the usual causes are uneven indentation, a tab, missing quotes, or no ordinary space after a colon"
+	return Problems{fmt.Sprintf("%s: %s; %s", place, fault.Message, causes)}
 }
 
 var standardTags = strings.Fields("!!str !!int !!float !!bool !!null !!map !!seq !!merge !!binary !!timestamp")

@@ -51,7 +51,7 @@ func TestCostlyDocuments(t *testing.T) {
 		"aliases of aliases":   {bomb, "aliases expand"},
 		"aliases of long text": {"name: &a " + long + "\nwords: [" + strings.Repeat("*a,", 1000) + "]", "aliases expand"},
 		"long key":             {"? " + long + "\n: x", "unknown field"},
-		"long line":            {"name:" + long, "cannot unmarshal"},
+		"long line":            {"name:" + long, "cannot construct"},
 		"long unknown alias":   {"name: *" + long, "unknown anchor"},
 	} {
 		t.Run(name, func(t *testing.T) {

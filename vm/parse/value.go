@@ -1,6 +1,7 @@
 package parse
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"math/big"
@@ -8,7 +9,7 @@ import (
 	"strconv"
 	"strings"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 var decimal = regexp.MustCompile(`^[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d\d?\d?)?$`)
@@ -152,16 +153,12 @@ func (s *Size) UnmarshalJSON(data []byte) error {
 	return s.UnmarshalText([]byte(text))
 }
 
-// UnmarshalYAML reports a bad size with its line as a yaml.TypeError. The decoder then continues,
-// so all mistakes in a file are shown at once.
+// UnmarshalYAML parses a size. The decoder adds the line to an error and continues, so all mistakes in a file are shown at once.
 func (s *Size) UnmarshalYAML(node *yaml.Node) error {
 	if node.Kind != yaml.ScalarNode {
-		return &yaml.TypeError{Errors: []string{fmt.Sprintf("line %d: a size such as 512M is expected here", node.Line)}}
+		return errors.New("a size such as 512M is expected here")
 	}
-	if err := s.UnmarshalText([]byte(node.Value)); err != nil {
-		return &yaml.TypeError{Errors: []string{fmt.Sprintf("line %d: %v", node.Line, err)}}
-	}
-	return nil
+	return s.UnmarshalText([]byte(node.Value))
 }
 
 // Add returns the sum of two sizes, saturating instead of overflowing.

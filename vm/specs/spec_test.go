@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/vmihailenco/msgpack/v5"
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 
 	"vmctl/vm/cloudinit"
 )
