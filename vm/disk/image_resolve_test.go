@@ -248,6 +248,7 @@ func TestFilesOfADiskThatIsUsedInPlace(t *testing.T) {
 		"chmod a+rx . ..; mv f d/guest; " + overlay + "guest":                                           false,
 		"mkdir d/pool; mv f d/pool; : >d/pool/.vmctl-pool; " + overlay + "pool/f":                       false,
 		"chmod a+rx . ..; cd d; qemu-img create -q -f qcow2 -o data_file=data top 1M; ln -sf ../f data": false,
+
 		`chmod 700 .; printf '` + descriptor + `RW 2048 FLAT "../f" 0\n' >d/b; chmod a-w d/b; qemu-img create -q -f qcow2 -F vmdk -b b d/top`: false,
 	} {
 		dir, err := os.MkdirTemp("/tmp", "public")
