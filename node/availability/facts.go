@@ -73,7 +73,8 @@ type Takeover struct {
 	From        string  `msgpack:"from"`
 	To          string  `msgpack:"to"`
 	Cause       string  `msgpack:"cause"`
-	Lost        Loss    `msgpack:"lost,omitempty"` // empty until the guest runs
+	LastContact int64   `msgpack:"last_contact,omitempty"` // when To has last heard from From, or 0
+	Lost        Loss    `msgpack:"lost,omitempty"`         // empty until the guest runs
 	LostSeconds float64 `msgpack:"lost_seconds,omitempty"`
 }
 

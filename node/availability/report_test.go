@@ -40,6 +40,11 @@ func (s *story) takesOver(at int64, cause string) *story {
 	return s
 }
 
+func (s *story) lastHeard(at int64) *story {
+	s.Takeovers[len(s.Takeovers)-1].LastContact = at
+	return s
+}
+
 // picture has a letter for each of the first 12 seconds.
 func picture(facts Facts) (text string) {
 	letters := map[Times]string{
@@ -65,6 +70,15 @@ func TestTimeline(t *testing.T) {
 		"a state is of a later release": {onA(12).sees(8, 1, "hibernating"), "########????"},
 		"a failover": {
 			onA(4).watch("b", "1", 0, 12).takesOver(6, CauseFailure).sees(6, 2, Starting).sees(8, 2, Unprotected), "####dddduuuu",
+		},
+		"its owner has outlived its watch": {
+			onA(2).watch("b", "1", 0, 12).takesOver(9, CauseFailure).lastHeard(7).sees(9, 2, Unprotected), "##?????dduuu",
+		},
+		"and nobody knows by how long": {
+			onA(2).closed().watch("b", "1", 0, 12).takesOver(9, CauseFailure).sees(9, 2, Unprotected), "##???????uuu",
+		},
+		"it is lost, removed and restored": {
+			onA(2).watch("b", "1", 0, 12).sees(6, 3, Removed).sees(9, 4, Unprotected), "##????   uuu",
 		},
 		"the former owner was only cut off": {
 			onA(12).sees(5, 1, Down).sees(11, 2, Left).watch("b", "1", 0, 12).takesOver(6, CauseFailure).sees(6, 2, Unprotected), "#####duuuuuu",

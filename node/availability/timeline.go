@@ -67,7 +67,11 @@ func (w watches) spansOf(changes []Change) (spans []span) {
 
 	for i, change := range changes {
 		watch := w.byID[change.Watch]
-		if watch == nil || change.State == Left || change.State == Removed {
+		if watch == nil || change.State == Left {
+			continue
+		}
+		if change.State == Removed { // it ends a gap if the guest's last owner has not seen the removal
+			spans = append(spans, span{interval: interval{change.Time, change.Time}, state: Removed, epoch: change.Epoch, watch: watch, next: Removed})
 			continue
 		}
 
@@ -124,7 +128,7 @@ type timeline struct {
 	hasCrashed bool  // the guest has been stopped since a crash
 }
 
-// build covers the time from the guest's creation. A guest that no longer exists ends with its last observation.
+// build covers the time from the guest's creation. A guest that no longer exists ends with its removal, or else its last observation.
 func (t *timeline) build(spans []span, created int64, exists bool) []period {
 	last := span{interval: interval{until: created}}
 	for _, s := range spans {
@@ -176,39 +180,49 @@ func downIf(isUnplanned bool) State {
 // maxHandover is the longest time, in seconds, between the looks of two hosts that can belong to one migration.
 const maxHandover = 5
 
+// maxWatchLag is how many seconds the known end of a lost host's watch can be before the last contact with that host.
+const maxWatchLag = 2
+
 func (t *timeline) fillGap(before, after span) {
 	gap := interval{before.until, after.from}
-	cause := t.causeOfTakeover(before, after)
+	takeover := t.takeoverBetween(before, after)
+	cause := takeover.Cause
 
 	switch {
 	case before.next == Removed:
 		t.counted, t.hasCrashed = "", false
 	case before.next == Left && gap.seconds() <= maxHandover:
 		t.add(gap, downIf(t.counted == Down || cause == CauseFailure || cause == CauseManual))
-	case before.watch != nil && before.next == "" && hasNotRunBetween(before, after, cause):
+	case before.watch != nil && before.next == "" && hasNotRunBetween(before, after, takeover):
+		if takeover.LastContact > gap.from+maxWatchLag { // the host has outlived its watch
+			unobserved := interval{gap.from, takeover.LastContact}.within(gap)
+			t.add(unobserved, Unknown)
+			gap.from = unobserved.until
+		}
 		t.addWhereWatched(gap, downIf(t.counted != Planned))
 	default:
 		t.add(gap, Unknown)
 	}
 }
 
-// causeOfTakeover returns "" unless the second span's host has taken the guest over from that of the first.
-func (t *timeline) causeOfTakeover(before, after span) string {
+// takeoverBetween returns the zero value unless the second span's host has taken the guest over from that of the first.
+func (t *timeline) takeoverBetween(before, after span) Takeover {
 	for _, takeover := range t.takeovers {
 		if before.watch != nil && takeover.From == before.watch.Node && takeover.Epoch == after.epoch && after.epoch > before.epoch {
-			return takeover.Cause
+			return takeover
 		}
 	}
-	return ""
+	return Takeover{}
 }
 
-// hasNotRunBetween reports whether the end of a watch is known to have left the guest off until the next observation.
-func hasNotRunBetween(before, after span, cause string) bool {
+// hasNotRunBetween reports whether the guest is known to have been off from the end of a watch, or from a later contact with its
+// host, until the next observation.
+func hasNotRunBetween(before, after span, takeover Takeover) bool {
 	isSameNode := before.watch.Node == after.watch.Node
 	switch {
 	case before.state == Unknown:
 		return false
-	case cause == CauseFailure: // its lease has ended with the watch
+	case takeover.Cause == CauseFailure && (takeover.LastContact != 0 || !before.watch.IsClosed): // its lease has ended then
 		return true
 	case before.state.IsUp() && before.watch.IsClosed:
 		return false
@@ -216,7 +230,7 @@ func hasNotRunBetween(before, after span, cause string) bool {
 		return after.epoch == before.epoch || (after.epoch == before.epoch+1 && !isSameNode)
 	}
 	hasRebooted := isSameNode && before.watch.Boot != after.watch.Boot && after.epoch == before.epoch
-	return hasRebooted || cause == CauseManual
+	return hasRebooted || takeover.Cause == CauseManual
 }
 
 // addWhereWatched leaves those parts of a gap unknown in which no host was watching.

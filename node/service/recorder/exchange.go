@@ -2,6 +2,7 @@ package recorder
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"vmctl/ha/wire"
@@ -30,6 +31,8 @@ type subscription struct {
 type update struct {
 	Page  history.Page       `msgpack:"page"`
 	Watch availability.Watch `msgpack:"watch"`
+	// HasNoWatch says that the sender runs, but does not record. The end of its last watch then says nothing about its guests.
+	HasNoWatch bool `msgpack:"no_watch,omitempty"`
 }
 
 // source is another node. It becomes a new source when it is upgraded.
@@ -95,7 +98,18 @@ func (s *Service) subscribe(ctx context.Context, archive *history.Archive, node 
 		if next.Watch.ID != 0 {
 			s.advanceWatch(node, next.Watch)
 		}
+		if next.HasNoWatch {
+			s.closeWatch(archive, node)
+		}
 	}
+}
+
+// closeWatch stores that another node has ended its watch itself, which it may be unable to store.
+func (s *Service) closeWatch(archive *history.Archive, node string) {
+	watch, _ := s.watchOf(node)
+	watch.IsClosed = true
+	s.advanceWatch(node, watch)
+	s.endWatch(archive, node)
 }
 
 func receive(conn *wire.Conn, message any) error {
@@ -139,14 +153,15 @@ func (s *Service) serve(ctx context.Context, conn *wire.Conn, archive *history.A
 		changed := archive.Changed()
 		watch, ticked := s.watchOf(s.Node) // before the page, which must have all of its changes
 		page, err := archive.PageFor(wanted.After, wanted.Have)
-		if err != nil {
-			return err
-		}
-		if !page.IsLast {
-			watch = availability.Watch{}
+		if err != nil { // a failed archive is closed
+			return errors.Join(err, conn.Send(kindUpdate, update{Page: history.Page{Next: wanted.After}, HasNoWatch: true}))
 		}
 
-		err = conn.Send(kindUpdate, update{Page: page, Watch: watch})
+		next := update{Page: page, HasNoWatch: watch.ID == 0}
+		if page.IsLast {
+			next.Watch = watch
+		}
+		err = conn.Send(kindUpdate, next)
 		if err != nil {
 			return err
 		}

@@ -3,6 +3,7 @@ package recorder
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"vmctl/node/availability"
@@ -22,6 +23,7 @@ type observer struct {
 
 	watch  availability.Watch   // the zero value if there is none
 	guests map[string]*observed // those that this node owns
+	listed []*guest.Guest       // all guests at the last look
 	// numbers counts each guest's changes in the watch. It outlasts a guest's time on another node.
 	numbers map[string]uint64
 }
@@ -81,7 +83,10 @@ func (o *observer) endWatch() {
 
 // look returns the entries for all that is new.
 func (o *observer) look(now int64) (entries []history.Entry) {
-	for _, g := range o.service.Guests.List() {
+	// The removal of a lost host's guest makes this node its owner for less than the time between two looks.
+	removed := slices.DeleteFunc(o.listed, func(g *guest.Guest) bool { return !g.IsRemoved() })
+	o.listed = o.service.Guests.List()
+	for _, g := range slices.Concat(removed, o.listed) {
 		if o.guests[g.ID] == nil && g.IsOwner() && isReported(g.Spec()) {
 			o.guests[g.ID] = &observed{guest: g}
 		}

@@ -4,6 +4,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -130,6 +132,69 @@ func TestPowerCutOfTheSiteIsUnknown(t *testing.T) {
 			t.Errorf("the report has %+v", web)
 		}
 	})
+}
+
+func TestGuestThatIsLostWithItsHostIsUnknownUntilItsRemoval(t *testing.T) {
+	for name, hosts := range map[string]int{"pair": 2, "grown": 3} {
+		t.Run(name, func(t *testing.T) {
+			agenttest.WithSite(t, hosts, func(t *testing.T, s *agenttest.Site) {
+				began := time.Now()
+				s.A.MustRun(agenttest.Spec("web", specs.ProtectNone))
+				time.Sleep(10 * time.Second)
+				s.Inject(agenttest.PowerCut, "a")
+				lost := time.Now()
+				time.Sleep(time.Minute)
+
+				clitest.MustRun(s.B, "vmctl cluster remove a --confirm-off")
+				clitest.MustRun(s.B, "vmctl vm rm web --force")
+				missing := int64(time.Since(lost).Seconds())
+				time.Sleep(20 * time.Second)
+
+				web := reportOf(s.B, began).Guests[0]
+				if !web.Removed || web.UnknownSeconds < missing-2 || web.UnknownSeconds > missing+2 {
+					t.Errorf("after %d s without a host, the report has %+v", missing, web)
+				}
+			})
+		})
+	}
+}
+
+func TestUptimeThatAHostCannotRecordIsNoDowntime(t *testing.T) {
+	var unwritable atomic.Value // a path
+	inner := store.InterceptCommit
+	store.InterceptCommit = func(path string, commit func() error) error {
+		if path == unwritable.Load() {
+			return syscall.ENOSPC
+		}
+		return inner(path, commit)
+	}
+	t.Cleanup(func() { store.InterceptCommit = inner })
+
+	for _, level := range []string{specs.ProtectRestart, specs.ProtectNone} { // it fails over, or boots with its host
+		t.Run(level, func(t *testing.T) {
+			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+				began := time.Now()
+				spec := agenttest.Spec("db", level)
+				spec.Autostart = true
+				s.A.MustRun(spec)
+				time.Sleep(15 * time.Second)
+				unwritable.Store(filepath.Join(s.A.StateDir, history.FileName))
+				s.A.MustCreate(agenttest.Spec("web", specs.ProtectNone))
+				time.Sleep(2 * time.Minute)
+
+				s.Inject(agenttest.PowerCut, "a")
+				unwritable.Store("")
+				time.Sleep(20 * time.Second)
+				s.Start("a")
+				time.Sleep(20 * time.Second)
+
+				db := reportOf(s.B, began).Guests[0]
+				if db.UnknownSeconds < 115 || db.UnplannedSeconds > 25 || (level == specs.ProtectRestart && db.UnplannedSeconds == 0) {
+					t.Errorf("the report has %+v", db)
+				}
+			})
+		})
+	}
 }
 
 func TestBackupsFollowTheGuestAndNotItsName(t *testing.T) {

@@ -38,6 +38,9 @@ func (o *observer) lookAtArrival(seen *observed, current *state.State) []history
 	entry := availability.Takeover{
 		Guest: seen.guest.ID, Epoch: a.epoch, Time: a.Time.Unix(), From: string(a.From), To: o.service.Node, Cause: string(a.Cause),
 	}
+	if a.Silence > 0 {
+		entry.LastContact = a.Time.Add(-a.Silence).Unix()
+	}
 	if current.IsRunning() {
 		entry.Lost, entry.LostSeconds = a.loss(current)
 		seen.arrival = nil
