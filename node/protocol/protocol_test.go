@@ -17,7 +17,7 @@ const unannouncedFields = `
 	disks.name disks.size disks.format disks.image disks.path disks.preallocate disks.removable disks.volume
 	nics.type nics.bridge nics.tap nics.mac nics.forward nics.removable
 	protection.level protection.interval_seconds protection.resync_rate protection.hot_set protection.latency_seconds
-	protection.max_slowdown protection.degraded protection.fast_failover protection.allow_unencrypted
+	protection.max_slowdown protection.degraded protection.fast_failover
 	restart.policy restart.attempts restart.window_seconds restart.backoff_seconds restart.on_crash restart.silence_seconds restart.stop_timeout_seconds
 	recovery.action recovery.priority recovery.after recovery.attempts recovery.backoff_seconds recovery.failback
 	recovery.settle_seconds recovery.home recovery.pinned recovery.apart_from`

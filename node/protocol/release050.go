@@ -14,6 +14,8 @@ var newerSettings = []setting{
 	{"no_udp_offloads", 6, func(s specs.Spec) bool { return s.NoUDPOffloads }},
 	// That release obeys it, but stores it as unset. It is listed so that the copy that still has it wins.
 	{"durable: false", release050, func(s specs.Spec) bool { return s.Protection.DeclinesDurable() }},
+	// That release drops it, and never asks for it. It is listed for the same reason.
+	{"allow_unencrypted", release050, func(s specs.Spec) bool { return s.Protection.AllowUnencrypted }},
 	{"a disk's serial", 6, func(s specs.Spec) bool {
 		return slices.ContainsFunc(s.Disks, func(d specs.Disk) bool { return d.Serial != "" })
 	}},
@@ -60,6 +62,9 @@ func OfSite(n Number, flags SiteGreetingFlags) Number {
 
 // KeepsHistory reports whether a node may have a history to exchange. Of any other, the audit events are read from its event log.
 func (n Number) KeepsHistory() bool { return !n.IsBefore(release050 + 1) }
+
+// KnowsEncryption reports whether a node may say which of its pools are encrypted, and refuse a replica for that reason.
+func (n Number) KnowsEncryption() bool { return !n.IsBefore(release050 + 1) }
 
 // yes is a flag that is always sent as true, and never read.
 type yes struct{}

@@ -107,6 +107,7 @@ func (r Guest) specHash() []byte {
 	if spec.Protection.DeclinesDurable() { // release 0.5.0 stores that as unset
 		spec.Protection.Durable = nil
 	}
+	spec.Protection.AllowUnencrypted = false // that release drops it
 
 	data, _ := json.Marshal(spec) // unlike msgpack, JSON sorts the labels
 	if r.Pending != nil {

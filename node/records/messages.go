@@ -83,6 +83,8 @@ type OpenReplicaRequest struct {
 	// Pools names, by disk, the pool for a replica that the secondary has yet to create. A disk without
 	// an entry goes to the secondary's default pool.
 	Pools map[string]string `msgpack:"pools,omitempty"`
+	// Encrypted names the disks that the primary has on encrypted storage.
+	Encrypted []string `msgpack:"encrypted,omitempty"`
 }
 
 // GuestRecordRevision identifies one version of a guest's record.

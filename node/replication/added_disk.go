@@ -44,6 +44,7 @@ type addedDiskCopier struct {
 		dial(ctx context.Context, purpose string, opts wire.Options) (*wire.Conn, error)
 		syncRecords(ctx context.Context) error
 		replicaPoolsOf(spec specs.Spec) map[string]string
+		encryptedDisks(ctx context.Context, spec specs.Spec) []string
 		setReplicaDisks(ctx context.Context, sizes []records.DiskSize, spec specs.Spec, copied string) error
 	}
 	images interface {
@@ -80,6 +81,7 @@ func (s *addedDiskCopier) CopyAddedDisk(ctx context.Context, newSpec specs.Spec,
 			now := s.guest.State()
 			answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
 				Seat: now.Seat(), Epoch: now.Epoch(), Disks: sizes, Spec: now.Record().Revision(), Pools: s.partner.replicaPoolsOf(newSpec),
+				Encrypted: s.partner.encryptedDisks(ctx, newSpec),
 			})
 			if err != nil {
 				return err
@@ -201,6 +203,9 @@ func (s *Secondary) openAddedDisk(ctx context.Context, from ha.NodeID, request r
 	_, isPlaced := s.guest.State().LocalState().DiskFiles()[d.Name]
 	if !isBeingAdded(now, d.Name) || isPlaced || hasDisk(local.Disks, d.Name) || !disk.IsMissing(s.replicaDisk(d.Name)) {
 		return nil, refuse(model.Conflict, "this node expects no new disk %s", d.Name)
+	}
+	if why := s.whyNotEncrypted(ctx, request); why != "" {
+		return nil, refuse(model.Conflict, "%s", why)
 	}
 	pooled, err := s.imagesInPools(ctx, request)
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"vmctl/node/state"
 	"vmctl/node/task"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // replicaLink runs one link to the replica at a time: its streams of disk writes and of checkpoints.
@@ -26,6 +27,7 @@ type replicaLink struct {
 		dial(ctx context.Context, purpose string, opts wire.Options) (*wire.Conn, error)
 		syncRecords(ctx context.Context) error
 		replicaPools() map[string]string
+		encryptedDisks(ctx context.Context, spec specs.Spec) []string
 		sendCurrentBootFiles(ctx context.Context) error
 	}
 	status interface {
@@ -145,6 +147,7 @@ func (s *replicaLink) openReplication(ctx context.Context, m *state.Machine, pur
 	request := records.OpenReplicaRequest{
 		Seat: now.Seat(), Epoch: m.Epoch, Disks: s.protectors.mirroredDisks(), From: now.LocalState().From, Spec: now.Record().Revision(),
 		Pools: s.partner.replicaPools(), InSync: isHeld || mustBeEqual, Alteration: s.guest.Ledger().LastAlteration(),
+		Encrypted: s.partner.encryptedDisks(ctx, now.Record().Spec),
 	}
 	if purpose == records.PurposeDisks {
 		request.Crash = s.guest.Ledger().UnresyncedCrash()

@@ -36,6 +36,7 @@ type offlineCopier struct {
 		dial(ctx context.Context, purpose string, opts wire.Options) (*wire.Conn, error)
 		syncRecords(ctx context.Context) error
 		replicaPools() map[string]string
+		encryptedDisks(ctx context.Context, spec specs.Spec) []string
 		awaitCleanReplica(ctx context.Context) (ok bool)
 		sendCurrentBootFiles(ctx context.Context) error
 	}
@@ -226,6 +227,7 @@ func (s *offlineCopier) connectOffline(ctx context.Context, sizes []records.Disk
 	answer, err := openStream(ctx, conn, records.OpenReplicaRequest{
 		Seat: s.guest.State().Seat(), Epoch: now.Epoch(), Disks: sizes, InSync: isEligible, Alteration: s.guest.Ledger().LastAlteration(),
 		From: now.LocalState().From, Spec: now.Record().Revision(), Pools: s.partner.replicaPools(), Crash: s.guest.Ledger().UnresyncedCrash(),
+		Encrypted: s.partner.encryptedDisks(ctx, now.Record().Spec),
 	})
 	if err != nil {
 		return err

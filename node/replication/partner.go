@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 
 	"vmctl/ha/wire"
 	"vmctl/node/model"
+	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/replication/mirror"
 	"vmctl/node/state"
@@ -60,7 +62,37 @@ func (s *partnerClient) syncRecords(ctx context.Context) error {
 	if err := s.host.Peers.SyncWith(ctx, s.ReplicaNode()); err != nil {
 		return err
 	}
-	return s.host.Peers.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec())
+	return cmp.Or(s.host.Peers.Info(s.ReplicaNode()).CheckSupportsSpec(s.guest.Spec()), s.checkKnowsEncryption(ctx))
+}
+
+// checkKnowsEncryption keeps a first copy of encrypted disks from a partner that would put it anywhere.
+func (s *partnerClient) checkKnowsEncryption(ctx context.Context) error {
+	node, spec := s.ReplicaNode(), s.guest.Spec()
+	info := s.host.Peers.Info(node)
+	_, hasReplica := info.ReplicaPools[s.guest.ID]
+	if hasReplica || info.Protocol.KnowsEncryption() {
+		return nil
+	}
+
+	encrypted := s.encryptedDisks(ctx, spec)
+	if len(encrypted) == 0 {
+		return nil
+	}
+	return errors.New(pool.UnencryptedText(spec.Name, encrypted[0], "node "+node))
+}
+
+// encryptedDisks returns the disks of spec whose new copies must be on encrypted storage, because they are here.
+func (s *partnerClient) encryptedDisks(ctx context.Context, spec specs.Spec) (names []string) {
+	if spec.Protection.AllowUnencrypted {
+		return nil
+	}
+
+	for _, d := range spec.LocalDisks() {
+		if s.host.Pools.IsEncrypted(ctx, s.guest.DiskFile(d).Path) {
+			names = append(names, d.Name)
+		}
+	}
+	return names
 }
 
 // firstContactWait is how long a new agent waits for its partner. Its lease may have come from the third vote.
@@ -191,7 +223,7 @@ func (s *partnerClient) setReplicaDisks(ctx context.Context, sizes []records.Dis
 	defer conn.Close()
 	_, err = openStream(ctx, conn, records.OpenReplicaRequest{
 		Seat: now.Seat(), Epoch: now.Epoch(), Disks: sizes, Grow: true, InSync: true, Copied: copied,
-		Spec: now.Record().Revision(), Pools: s.replicaPoolsOf(spec),
+		Spec: now.Record().Revision(), Pools: s.replicaPoolsOf(spec), Encrypted: s.encryptedDisks(ctx, spec),
 	})
 	return err
 }

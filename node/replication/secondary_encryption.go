@@ -12,8 +12,8 @@ import (
 	"vmctl/node/records"
 )
 
-// checkStaysEncrypted refuses to create on unencrypted storage a replica that this node had on encrypted storage, before its drive
-// or its host was replaced. The owner checks the moves between nodes.
+// checkStaysEncrypted refuses to create on unencrypted storage the replica of a disk that the owner has on encrypted storage, or
+// that this node had there before its drive or its host was replaced. The owner checks the moves between nodes.
 func (s *Secondary) checkStaysEncrypted(ctx context.Context, request records.OpenReplicaRequest) error {
 	why := s.whyNotEncrypted(ctx, request)
 	if why == "" {
@@ -39,10 +39,14 @@ func (s *Secondary) whyNotEncrypted(ctx context.Context, request records.OpenRep
 		return ""
 	}
 
-	encrypted, err := records.DisksEncryptedOn(s.host.DB, s.guest.ID, func(node string) bool { return node == s.guest.NodeName() })
+	// The owner's record also covers the moments in which it cannot judge its storage.
+	now := s.guest.State()
+	owner := now.OwnerName()
+	encrypted, err := records.DisksEncryptedOn(s.host.DB, s.guest.ID, func(node string) bool { return node == s.guest.NodeName() || node == owner })
 	if err != nil {
 		return "it is not known whether the replica was encrypted: " + err.Error()
 	}
+	encrypted = append(encrypted, request.Encrypted...)
 	if len(encrypted) == 0 {
 		return ""
 	}
@@ -55,7 +59,7 @@ func (s *Secondary) whyNotEncrypted(ctx context.Context, request records.OpenRep
 	for _, d := range request.Disks {
 		path := s.replicaDisk(d.Name)
 		_, err := statImage(path)
-		if !errors.Is(err, os.ErrNotExist) || !slices.Contains(encrypted, d.Name) {
+		if !errors.Is(err, os.ErrNotExist) || !slices.Contains(encrypted, d.Name) || s.hasUnencryptedCopy(ctx, d.Name) {
 			continue
 		}
 
@@ -73,4 +77,20 @@ func (s *Secondary) whyNotEncrypted(ctx context.Context, request records.OpenRep
 		return pool.UnencryptedText(s.guest.Name(), d.Name, place+" of node "+s.guest.NodeName())
 	}
 	return ""
+}
+
+// hasUnencryptedCopy reports whether this node has a disk on unencrypted storage already, such as the image of a former owner.
+func (s *Secondary) hasUnencryptedCopy(ctx context.Context, name string) bool {
+	if !s.guest.State().LocalState().HasDisks() {
+		return false
+	}
+
+	for _, d := range s.guest.Spec().LocalDisks() {
+		if d.Name == name {
+			path := s.guest.DiskFile(d).Path
+			_, err := statImage(path)
+			return err == nil && !s.host.Pools.IsEncrypted(ctx, path)
+		}
+	}
+	return false
 }

@@ -40,6 +40,7 @@ type replicaSeeder struct {
 	}
 	partner interface {
 		replicaPools() map[string]string
+		encryptedDisks(ctx context.Context, spec specs.Spec) []string
 		sendBootFilesTo(ctx context.Context, node string, spec specs.Spec) error
 	}
 	images interface {
@@ -187,6 +188,7 @@ func (s *replicaSeeder) copySeed(ctx context.Context, node string, options mirro
 	request := records.OpenReplicaRequest{
 		Seed: true, Seat: began.Seat() + 1, Epoch: began.Epoch(), Disks: sizes, Alteration: alteration,
 		From: began.LocalState().From, Spec: began.Record().Revision(), Pools: s.partner.replicaPools(),
+		Encrypted: s.partner.encryptedDisks(ctx, began.Record().Spec),
 	}
 	for {
 		err = s.seedOnce(ctx, node, request, seeder)
@@ -330,6 +332,9 @@ func (s *Secondary) prepareSeed(ctx context.Context, from ha.NodeID, request rec
 		return nil, refuse(model.Conflict, "this node is still in the guest's pair")
 	case s.unmountedDisk() != "":
 		return nil, refuse(model.Conflict, "%s", s.unmountedDisk())
+	}
+	if why := s.whyNotEncrypted(ctx, request); why != "" {
+		return nil, refuse(model.Conflict, "%s", why)
 	}
 	s.guest.Log.Info("the owner opens a seed", "seed", s.guest.NodeName(), "guest", s.guest.ID)
 	if err := s.retainBeforeAlteration(request); err != nil {

@@ -120,6 +120,12 @@ func (gate SpecGate) Admit(ctx context.Context, p Proposal) (warnings []string, 
 		return nil, err
 	}
 
+	unprotected, err := gate.topology.CheckReplicaEncryption(ctx, p.Verb, spec, p.Guest, p.IsStored)
+	if err != nil {
+		return nil, err
+	}
+	warnings = append(warnings, unprotected...)
+
 	if p.needsCapacity() {
 		more, err := gate.capacity.AdmitForFailover(p.Verb, spec, p.Force)
 		if err != nil {

@@ -43,7 +43,8 @@ func (t *trial) startGuest(ctx context.Context, pools []string) error {
 		Virtio: specs.VirtioLegacy, Hotplug: new(false), Vhost: new(false), GuestAgent: new(false),
 		NICs:    []specs.NIC{{Type: specs.NICUser}}, // QEMU discards its frames, which are not IP
 		Restart: specs.Restart{Policy: specs.RestartNever}, Recovery: specs.Recovery{Pinned: true},
-		Protection: specs.Protection{Level: specs.ProtectNone, Durable: new(false)}, // later checks turn on one after the other
+		// Later checks turn the protection on step by step. The guest has no data that needs encryption.
+		Protection: specs.Protection{Level: specs.ProtectNone, Durable: new(false), AllowUnencrypted: true},
 	}
 	for _, pool := range pools {
 		spec.Disks = append(spec.Disks, specs.Disk{Size: 4 * specs.MiB, Pool: pool, ReplicaPool: specs.LocalPool})

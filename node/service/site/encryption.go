@@ -9,15 +9,11 @@ import (
 
 	"vmctl/node/guest"
 	"vmctl/node/pool"
-	"vmctl/node/protocol"
 	"vmctl/node/records"
 )
 
 // alarmUnencrypted is active while a guest that is on encrypted storage here has a replica that is not.
 const alarmUnencrypted = "replica-unencrypted"
-
-// reportsEncryption is the protocol from which a host says which of its pools are encrypted.
-const reportsEncryption protocol.Number = 6
 
 // publishEncryptedDisks lists a disk for as long as this host has a part in its guest. A drive that has failed, or that an
 // unencrypted one has replaced, must not end the guest's claim to encryption.
@@ -72,6 +68,6 @@ func (s *Service) hasUnencryptedReplica(g *guest.Guest, encrypted []string) bool
 	partner := g.State().Partner()
 	info := s.Peers.Info(partner)
 	_, hasReplica := info.ReplicaPools[g.ID]
-	isKnown := !info.Protocol.IsBefore(reportsEncryption) && !slices.ContainsFunc(info.Pools, func(p pool.Status) bool { return p.Problem != "" })
+	isKnown := info.Protocol.KnowsEncryption() && !slices.ContainsFunc(info.Pools, func(p pool.Status) bool { return p.Problem != "" })
 	return hasReplica && isKnown && len(info.Pools) > 0 && s.deps.Storage.WhyUnencryptedOn(partner, g.Spec(), encrypted) != ""
 }

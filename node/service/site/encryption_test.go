@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"vmctl/node/cli/clitest"
+	"vmctl/node/protocol"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
 )
@@ -118,11 +119,88 @@ func TestOnlyCopyStaysOnItsEncryptedHost(t *testing.T) {
 		clitest.Run(s.A, "vmctl node maintenance on")
 		wantCopy(s.B, id, false)
 		clitest.MustRun(s.A, "vmctl node maintenance off")
+	})
+}
+
+func oneLine(text string) string { return strings.Join(strings.Fields(text), " ") }
+
+func TestFirstReplicaNeedsConsent(t *testing.T) {
+	withSites(t, func(t *testing.T, s *agenttest.Site) {
+		encrypt(s.A)
+		id := createWithData(s, specs.ProtectNone)
+		said := clitest.Run(s.A, "vmctl vm set db --protection restart --force").Output()
+		time.Sleep(time.Minute)
+		for _, host := range s.Agents[1:] {
+			wantCopy(host, id, false)
+		}
+
+		clitest.Follow(s.A, oneLine(said), "--allow-unencrypted")
+		time.Sleep(time.Minute)
+		wantCopy(s.Agent(s.A.Peers.PartnerOf(id)), id, true)
+	})
+}
+
+func TestNewGuestSaysWhyItHasNoReplica(t *testing.T) {
+	withSites(t, func(t *testing.T, s *agenttest.Site) {
+		encrypt(s.A)
+		said := clitest.Run(s.A, "vmctl --node a vm create db --memory 64M --disk 1M").Output()
+		time.Sleep(time.Minute)
+		id := s.A.Show("db").UUID
+		for _, host := range s.Agents[1:] {
+			wantCopy(host, id, false)
+		}
+		if status := clitest.Run(s.A, "vmctl status").Output(); !strings.Contains(status, "--allow-unencrypted") {
+			t.Errorf("the status is:\n%s", status)
+		}
+
+		clitest.Follow(s.A, oneLine(said), "--allow-unencrypted")
+		time.Sleep(time.Minute)
+		wantProtected(s)
+	})
+}
+
+func TestFirstReplicaDoesNotGoToTheRelease(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		encrypt(s.A, s.B) // so that b accepts all, as that release does
+		id := createWithData(s, specs.ProtectNone)
+		info := s.A.Peers.Info("b")
+		info.Protocol = protocol.Oldest
+		s.B.PretendInfo(info)
+		settle()
 
 		clitest.MustRun(s.A, "vmctl vm set db --protection restart")
 		time.Sleep(time.Minute)
-		if text := alarmText(s.A, "replica-unencrypted"); !strings.Contains(text, "db on node b") {
-			t.Errorf("with a first replica, the alarm is %q", text)
+		wantCopy(s.B, id, false)
+		clitest.MustRun(s.A, "vmctl vm set db --allow-unencrypted")
+		time.Sleep(5 * time.Minute)
+		wantCopy(s.B, id, true)
+	})
+}
+
+func TestExistingUnencryptedReplicaStays(t *testing.T) {
+	withSites(t, func(t *testing.T, s *agenttest.Site) {
+		id := createWithData(s, specs.ProtectRestart)
+		partner := s.Agent(s.A.Peers.PartnerOf(id))
+		encrypt(s.A)
+		partner.Restart()
+		time.Sleep(time.Minute)
+		if text := alarmText(s.A, "replica-unencrypted"); !strings.Contains(text, "db on node "+partner.Node) {
+			t.Errorf("the alarm is %q", text)
+		}
+
+		clitest.MustRun(s.A, "vmctl migrate db")
+		time.Sleep(time.Minute)
+		clitest.MustRun(partner, "vmctl migrate db")
+		time.Sleep(time.Minute)
+		if r := s.A.Show("db").Redundancy; r.Lacks != "" {
+			t.Errorf("the guest has %+v", r)
+		}
+
+		wantConsentAsked(s.A, "vmctl vm disk add db 1M")
+		for _, host := range s.Agents[1:] {
+			if host != partner {
+				wantConsentAsked(s.A, "vmctl vm set db --force --replica-on "+host.Node)
+			}
 		}
 		clitest.MustRun(s.A, "vmctl vm set db --allow-unencrypted")
 		settle()

@@ -39,6 +39,16 @@ func (s *Service) DisksInEncryptedPools(spec specs.Spec) (names []string) {
 // WhyUnencryptedOn returns "" if another node has, or would create, its copies of the named disks on encrypted storage, or if the
 // guest does not need that.
 func (s *Service) WhyUnencryptedOn(node string, spec specs.Spec, disks []string) string {
+	placed, hasReplica := s.Peers.Info(node).ReplicaPools[spec.UUID]
+	return s.whyUnencryptedOn(node, spec, disks, placed, hasReplica)
+}
+
+// WhyNewCopyUnencryptedOn is like WhyUnencryptedOn for disks of which the node has no copy yet.
+func (s *Service) WhyNewCopyUnencryptedOn(node string, spec specs.Spec, disks []string) string {
+	return s.whyUnencryptedOn(node, spec, disks, nil, false)
+}
+
+func (s *Service) whyUnencryptedOn(node string, spec specs.Spec, disks []string, placed map[string]string, hasReplica bool) string {
 	if spec.Protection.AllowUnencrypted {
 		return ""
 	}
@@ -50,7 +60,6 @@ func (s *Service) WhyUnencryptedOn(node string, spec specs.Spec, disks []string)
 		}
 
 		name := d.PoolForCopy(s.PoolOfNewDisk(d))
-		placed, hasReplica := info.ReplicaPools[spec.UUID]
 		pooled, isElsewhere := placed[d.Name]
 		if hasReplica {
 			name = cmp.Or(pooled, specs.LocalPool)

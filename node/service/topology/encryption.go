@@ -2,14 +2,18 @@ package topology
 
 import (
 	"cmp"
+	"context"
 	"slices"
 
 	"vmctl/ha/placement"
+	"vmctl/node/api"
+	"vmctl/node/guest"
 	"vmctl/node/records"
 	"vmctl/vm/specs"
 )
 
-// barredByEncryption returns, by node, why a replica that is on encrypted storage may not move there. Not even force overrides that.
+// barredByEncryption returns, by node, why a guest whose disks or replica are on encrypted storage may not get its replica there. Not
+// even force overrides that. A new guest is created all the same, and its partner refuses the replica.
 func (t *grown) barredByEncryption(r placementRequest, hosts []placement.Host) (map[string]string, error) {
 	g := t.Guests.Get(r.spec.UUID)
 	if g == nil || g.State().Record().Placement == nil || r.spec.Protection.Level == specs.ProtectNone {
@@ -21,15 +25,53 @@ func (t *grown) barredByEncryption(r placementRequest, hosts []placement.Host) (
 	encrypted, err := records.DisksEncryptedOn(t.DB, g.ID, func(node string) bool {
 		return node != owner && (isOfPair(node) || !at.Settled) // an unsettled replica is still on its way from a former partner
 	})
-	if err != nil || len(encrypted) == 0 {
+	if err != nil {
+		return nil, err
+	}
+	onOwner, err := records.DisksEncryptedOn(t.DB, g.ID, func(node string) bool { return node == owner })
+	if err != nil {
 		return nil, err
 	}
 
 	barred := map[string]string{}
 	for _, host := range hosts {
-		barred[host.Name] = t.storage.WhyUnencryptedOn(host.Name, r.spec, encrypted)
+		disks := encrypted
+		if _, hasReplica := t.Peers.Info(host.Name).ReplicaPools[g.ID]; !hasReplica {
+			disks = slices.Concat(encrypted, onOwner)
+		}
+		barred[host.Name] = t.storage.WhyUnencryptedOn(host.Name, r.spec, disks)
 	}
 	return barred, nil
+}
+
+// CheckReplicaEncryption judges a spec whose partner would refuse to copy a disk. It refuses a disk that would cost a guest its
+// replica, and otherwise warns that the guest gets none. g is nil for a new guest.
+func (s *Service) CheckReplicaEncryption(ctx context.Context, verb string, spec specs.Spec, g *guest.Guest, isStored bool) (warnings []string, _ error) {
+	partner := s.Peers.PartnerOf(spec.UUID)
+	info, isKnown := s.Peers.KnownInfo(partner)
+	if !isKnown || spec.Protection.Level == specs.ProtectNone {
+		return nil, nil
+	}
+
+	_, hasReplica := info.ReplicaPools[spec.UUID]
+	encrypted := s.storage.DisksInEncryptedPools(spec)
+	if g != nil {
+		encrypted = slices.DeleteFunc(encrypted, func(name string) bool {
+			return slices.ContainsFunc(g.Spec().Disks, func(d specs.Disk) bool { return d.Name == name })
+		})
+	}
+	if g != nil && !hasReplica {
+		encrypted = append(encrypted, s.storage.EncryptedDisks(ctx, g)...)
+	}
+
+	why := s.storage.WhyNewCopyUnencryptedOn(partner, spec, encrypted)
+	switch {
+	case why == "":
+		return nil, nil
+	case g != nil && g.HasConfiguredProtection() && hasReplica && !isStored:
+		return nil, api.Errorf(api.Unsafe, "%s %s: %s", verb, spec.Name, why)
+	}
+	return []string{spec.Name + " is not protected, because " + why}, nil
 }
 
 // preferEncrypted returns the lists of hosts, after copies in which only those are fit that encrypt what this node does.
