@@ -12,9 +12,11 @@ import (
 func (n *Node) wireSite(_ context.Context, p *parts) error {
 	p.pools.IsEncryptedAt = n.env.IsEncrypted
 	shared := site.New(n.base, n.settings, site.Deps{
-		Notifier: n.notifier, Pools: p.pools, Storage: p.storage, Console: p.console.OwnOptions, BackupDirs: p.catalog.Directories,
+		Notifier: n.notifier, Pools: p.pools, Storage: p.storage, BackupDirs: p.catalog.Directories,
+		Console: p.console.OwnOptions, IsConsoleDisabled: p.console.WasDisabled,
 	})
 	n.backend.Membership = site.Membership{ClusterManager: n.backend.Membership, Site: shared}
+	n.backend.Access = site.Access{AccessManager: n.backend.Access, Site: shared}
 	n.runService(shared.Run)
 	return nil
 }

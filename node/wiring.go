@@ -78,7 +78,7 @@ func (n *Node) wire(ctx context.Context) (err error) {
 	if n.notifier, err = events.NewNotifier(n.settings.Notify(), siteDescriber{n}, n.log); err != nil {
 		return api.Errorf(api.Usage, "start the agent: %v", err).WithHint("See `notify` in the config file.")
 	}
-	if err := n.notifier.SetupError(); err != nil && n.config.Mistake == "" && n.config.Notify != nil {
+	if err := n.notifier.SetupError(); err != nil && n.config.Mistake == "" && n.settings.HasOnlyOwnTargets() {
 		n.config.Mistake = configAlarmText("a notification target is unusable", err)
 	}
 	p := parts{presence: cluster.NewPresence(n.config.Name)} // dates the agent's start, so it precedes the slow probes

@@ -17,6 +17,12 @@ const (
 // OwnOptions returns the options with which the user has enabled this host's console, or nil.
 func (s *Server) OwnOptions() (*api.ConsoleOptions, error) { return s.Options.Get(optionsKey) }
 
+// WasDisabled reports whether the user has ever disabled this host's console, after which it no longer follows the other hosts.
+func (s *Server) WasDisabled() (bool, error) {
+	mark, err := s.Options.Get(disabledKey)
+	return mark != nil, err
+}
+
 // wantedOptions returns how the console is to be served, if at all.
 func (s *Server) wantedOptions() (_ api.ConsoleOptions, isEnabled bool, _ error) {
 	all, err := s.Options.All()

@@ -3,7 +3,9 @@ package site
 import (
 	"log/slog"
 	"path/filepath"
+	"slices"
 	"testing"
+	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/cluster"
@@ -50,6 +52,19 @@ func TestOnlyAnEmptyListSilencesAHost(t *testing.T) {
 		err := parse.DecodeYAML([]byte(text), &file, parse.ErrorHints{})
 		if got := effectiveNotify(file.Notify, others); err != nil || len(got) != want {
 			t.Errorf("with %q, the targets are %v: %v", text, got, err)
+		}
+	}
+}
+
+func TestSyslogAloneDoesNotSilenceTheSite(t *testing.T) {
+	syslog := events.NotifyConfig{{Syslog: true, Least: "alarm"}}
+	gone := hostRecord{Node: "a", Notify: events.NotifyConfig{{Syslog: true}, {Exec: "/usr/local/sbin/page-me"}}}
+	want := events.NotifyConfig{syslog[0], gone.Notify[1]}
+
+	for _, node := range []string{"a", "b"} { // its replacement, and another host that has just got that target
+		after := afterHost(gone, hostRecord{Node: node, Notify: syslog}, node == "b", time.Now())
+		if got := effectiveNotify(syslog, []hostRecord{after}); !slices.Equal(got, want) {
+			t.Errorf("%s has the targets %+v", node, got)
 		}
 	}
 }

@@ -36,8 +36,9 @@ type Deps struct {
 	Pools    *pool.Manager
 	Storage  *storage.Service
 	// Console returns the options with which the user has enabled this host's web console, or nil.
-	Console    func() (*api.ConsoleOptions, error)
-	BackupDirs func() ([]string, error)
+	Console           func() (*api.ConsoleOptions, error)
+	IsConsoleDisabled func() (bool, error)
+	BackupDirs        func() ([]string, error)
 }
 
 // Service publishes this host's record, and follows those of the others.
@@ -96,7 +97,7 @@ func (s *Service) refresh(ctx context.Context) error {
 		return err
 	}
 
-	problems := s.unusableTargets(ctx)
+	problems := append(s.unusableTargets(ctx), s.silenceAfterRevocation(others)...)
 	if len(lacking) > 0 {
 		problems = append(problems, fmt.Sprintf("this host lacks what the former host of node %s had: %v", s.Node, lacking))
 	}
@@ -144,7 +145,7 @@ func (s *Service) publish(published *hostRecord, others []hostRecord) (lacking i
 // administrator says anew what they should be.
 func afterHost(gone, own hostRecord, hasNotifyChanged bool, now time.Time) hostRecord {
 	isPredecessor := gone.Node == own.Node
-	if hasNotifyChanged || (isPredecessor && len(own.Notify) > 0) {
+	if (hasNotifyChanged && overridesSite(own.Notify)) || (isPredecessor && tellsSomebody(own.Notify)) {
 		gone.Notify = nil
 	}
 	if !isPredecessor {
@@ -193,9 +194,10 @@ func (s *Service) describeSelf(published *hostRecord) (hostRecord, error) {
 	}
 
 	console, consoleErr := s.deps.Console()
+	isDisabled, disabledErr := s.deps.IsConsoleDisabled()
 	table, mountsErr := mounts.Read()
 	backupDirs, backupsErr := s.deps.BackupDirs()
-	err := errors.Join(consoleErr, mountsErr, backupsErr)
+	err := errors.Join(consoleErr, disabledErr, mountsErr, backupsErr)
 	if err != nil {
 		return hostRecord{}, err
 	}
@@ -212,13 +214,13 @@ func (s *Service) describeSelf(published *hostRecord) (hostRecord, error) {
 	return hostRecord{
 		Node: s.Node, ID: s.settings.identity.ID, Since: s.settings.identity.Since,
 		Notify: file.Notify.WithFileContents(previous.Notify), Thresholds: file.Thresholds, Console: console,
-		Inventory: takeInventory(f, previous.Inventory),
+		Inventory: takeInventory(f, previous.Inventory), IsConsoleOff: console == nil && (isDisabled || s.settings.identity.KeepsConsoleOff),
 	}, nil
 }
 
 // unusableTargets describes the other hosts' targets that need a program or a local server that this host lacks.
 func (s *Service) unusableTargets(ctx context.Context) (problems []string) {
-	if s.settings.file.Notify != nil { // the alarm about the configuration covers those
+	if s.settings.HasOnlyOwnTargets() { // the alarm about the configuration covers those
 		return nil
 	}
 

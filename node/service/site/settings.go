@@ -101,6 +101,9 @@ func (s *Settings) combine(others []hostRecord) {
 // Notify returns the targets to which this host sends its events.
 func (s *Settings) Notify() events.NotifyConfig { return s.current.Load().notify }
 
+// HasOnlyOwnTargets reports whether Notify has nothing from another host.
+func (s *Settings) HasOnlyOwnTargets() bool { return overridesSite(s.file.Notify) }
+
 // Thresholds returns those of this host's alarms.
 func (s *Settings) Thresholds() metrics.Thresholds { return s.current.Load().thresholds }
 

@@ -3,6 +3,8 @@ package site_test
 import (
 	"encoding/json"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -182,6 +184,72 @@ func TestHostReturnsToTheTargetsOfAFormerHost(t *testing.T) {
 	})
 }
 
+// newWebhook must be called outside the site's bubble, whose clock an open connection would stop.
+func newWebhook(t *testing.T) events.NotifyTarget {
+	server := httptest.NewUnstartedServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	server.Config.SetKeepAlivesEnabled(false)
+	server.Start()
+	t.Cleanup(server.Close)
+	return events.NotifyTarget{Webhook: server.URL, Least: "alarm"}
+}
+
+func TestRevokedHostsTargetsEndIfTheSiteHasOthers(t *testing.T) {
+	planted := newWebhook(t)
+	agenttest.WithSite(t, 3, func(t *testing.T, s *agenttest.Site) {
+		p := newPager(t)
+		setNotify(s.A, events.NotifyConfig{planted})
+		setNotify(s.B, p.config())
+
+		said := oneLine(clitest.Run(s.C, "vmctl cluster revoke a").Output())
+		settle()
+		wantTargets(s.C, p)
+		if !strings.Contains(said, planted.Name()) {
+			t.Errorf("the command says: %s", said)
+		}
+	})
+}
+
+func TestRevokedHostsLastTargetsAreListed(t *testing.T) {
+	planted := newWebhook(t)
+	withSites(t, func(t *testing.T, s *agenttest.Site) {
+		program, next := newPager(t), newPager(t)
+		setNotify(s.A, append(program.config(), planted))
+
+		said := oneLine(clitest.Run(s.B, "vmctl cluster revoke a").Output())
+		_, exposed, _ := strings.Cut(said, "gives away")
+		if !strings.Contains(said, string(program)) || !strings.Contains(exposed, planted.Name()) || !strings.Contains(exposed, "`notify`") {
+			t.Errorf("the command says: %s", said)
+		}
+		settle()
+		s.B.Restart()
+		for _, host := range s.Agents[1:] {
+			wantTargets(host, pager(planted.Name()))
+		}
+
+		setNotify(s.B, next.config())
+		for _, host := range s.Agents[1:] {
+			wantTargets(host, next)
+		}
+	})
+}
+
+func TestRevocationThatSilencesTheSiteRaisesAnAlarm(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		p := newPager(t)
+		setNotify(s.A, p.config())
+		clitest.MustRun(s.B, "vmctl cluster revoke a")
+		wantTargets(s.B)
+		if text := alarmText(s.B, "host-incomplete"); !strings.Contains(text, string(p)) {
+			t.Errorf("the alarm is %q", text)
+		}
+
+		setNotify(s.B, p.config())
+		if text := alarmText(s.B, "host-incomplete"); text != "" {
+			t.Errorf("with a target of its own, the alarm is %q", text)
+		}
+	})
+}
+
 func TestMissingProgramOfTheSiteRaisesAnAlarm(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 		p := newPager(t)
@@ -264,6 +332,12 @@ func TestConsoleFollowsTheSite(t *testing.T) {
 		s.B.Restart()
 		wantConsole(s.B, "")
 		wantConsole(s.A, "https://a:8443")
+
+		clitest.MustRun(s.A, "vmctl console disable")
+		settle()
+		removeDead(s, s.B, s.A)
+		join(s.B, s.A)
+		wantConsole(s.B, "")
 	})
 }
 

@@ -130,7 +130,8 @@
 # log has them (20,000 events). After a crash, those of the last half minute may arrive
 # twice, with the same id. If you change a URL or a path, the new target also gets what
 # the old one missed.
-# A host without this section sends to the targets of the other hosts. `notify: []` sends nothing.
+# A host without this section, or with only syslog, also sends to the targets of the other
+# hosts. `notify: []` sends nothing.
 #notify:
 #  - webhook: https://alerts.example/vmctl
 #    secret_file: /etc/vmctl/webhook.secret
