@@ -23,8 +23,8 @@ type LockedBucket struct {
 
 type versionKey struct{ name, id string }
 
-// knownLock is a lock that this process has set.
-type knownLock struct{ until, written time.Time }
+// knownLock is a lock that this process has set, or else one in governance mode that it could not replace.
+type knownLock struct{ until, written, governedUntil time.Time }
 
 // WithLock returns the bucket with locks that reach at least period into the future, as long as Renew is called.
 func (b *S3Backend) WithLock(period time.Duration) *LockedBucket {
@@ -143,14 +143,43 @@ func (b *LockedBucket) probe(ctx context.Context, until time.Time) error {
 
 // extend makes a version's lock last until at least that time.
 func (b *LockedBucket) extend(ctx context.Context, v version, until time.Time) error {
-	err := b.withRetry(ctx, func(ctx context.Context) error {
-		options := minio.PutObjectRetentionOptions{Mode: new(minio.Compliance), RetainUntilDate: &until, VersionID: v.id}
-		return b.client.Load().PutObjectRetention(ctx, b.bucket, b.prefix+v.name, options)
-	})
-	if isRefusal(ctx, err) && b.checkLocked(ctx, v, until) == nil { // a server refuses to shorten a lock
+	refusal := b.putRetention(ctx, v, until, false)
+	if !isRefusal(ctx, refusal) {
+		return refusal
+	}
+
+	err := b.checkLocked(ctx, v, until)
+	governed, isGoverned := errors.AsType[*governedError](err)
+	switch {
+	case err == nil: // a server refuses to shorten a lock
 		return nil
+	case !isGoverned:
+		return refusal
+	}
+
+	// Some servers take even the change to the stricter mode for a bypass.
+	err = b.putRetention(ctx, v, until, true)
+	if isRefusal(ctx, err) {
+		return governed
 	}
 	return err
+}
+
+func (b *LockedBucket) putRetention(ctx context.Context, v version, until time.Time, bypassesGovernance bool) error {
+	return b.withRetry(ctx, func(ctx context.Context) error {
+		options := minio.PutObjectRetentionOptions{
+			Mode: new(minio.Compliance), RetainUntilDate: &until, VersionID: v.id, GovernanceBypass: bypassesGovernance,
+		}
+		return b.client.Load().PutObjectRetention(ctx, b.bucket, b.prefix+v.name, options)
+	})
+}
+
+// governedError says that a version has a lock in governance mode, which a privileged key can lift.
+type governedError struct{ until time.Time }
+
+func (e *governedError) Error() string {
+	return fmt.Sprintf("the bucket's default retention holds it in governance mode until %s, and the server refuses compliance mode; "+
+		"wait until then, or give the access key s3:BypassGovernanceRetention until the backups are locked", e.until.UTC().Format(time.RFC3339))
 }
 
 // checkLocked asks the server whether a version is locked until at least that time.
@@ -161,8 +190,13 @@ func (b *LockedBucket) checkLocked(ctx context.Context, v version, until time.Ti
 		mode, end, err = b.client.Load().GetObjectRetention(ctx, b.bucket, b.prefix+v.name, v.id)
 		return err
 	})
-	if err == nil && (*mode != minio.Compliance || end == nil || end.Before(until)) {
+	switch {
+	case err != nil:
+		return err
+	case *mode == minio.Governance && end != nil && end.After(b.clock.read().server):
+		return &governedError{*end}
+	case *mode != minio.Compliance || end == nil || end.Before(until):
 		return fmt.Errorf("%s has not stored the lock of %s", b, v.name)
 	}
-	return err
+	return nil
 }

@@ -289,6 +289,73 @@ func TestServerThatDoesNotLock(t *testing.T) {
 	}
 }
 
+func TestDefaultRetentionGivesWayToTheLock(t *testing.T) {
+	t.Parallel()
+	s, disk := newLockSite(t), noise(1, 1<<10)
+	s.fake.SetFaults(s3test.Faults{Governs: 365 * day})
+	unlocked := got(Open(t.Context(), s.plain(), s.options))(t)
+	snapshot := storeSnapshot(t, unlocked, nil, disk, nil)
+	s.renew()
+	s.survives(snapshot, disk)
+}
+
+// putPacks stores more packs than a renewal lets the server refuse.
+func (s *lockSite) putPacks() {
+	for i := range 5 * maxRefusals {
+		must(s.t, s.plain().Put(s.t.Context(), packID{byte(i)}.file(), []byte("pack")))
+	}
+}
+
+func TestGovernedFilesKeepNoOtherFromItsLock(t *testing.T) {
+	t.Parallel()
+	s, disk := newLockSite(t), noise(1, 1<<10)
+	snapshot := storeSnapshot(t, s.r, nil, disk, nil)
+	s.fake.SetFaults(s3test.Faults{Governs: 365 * day, DeniesBypass: true})
+	s.putPacks()
+	s.fake.Advance(20 * day)
+
+	var requests int
+	for range 2 {
+		before := s.fake.Requests()
+		_, err := s.locked.Renew(t.Context(), s.state, false)
+		requests = s.fake.Requests() - before
+		if err == nil || !strings.Contains(err.Error(), "s3:BypassGovernanceRetention") {
+			t.Errorf("the renewal ends with %v", err)
+		}
+	}
+	if requests > 10*maxRefusals {
+		t.Errorf("a repeated renewal takes %d requests", requests)
+	}
+	s.survives(snapshot, disk)
+
+	s.fake.SetFaults(s3test.Faults{})
+	got(s.locked.Renew(t.Context(), s.state, true))(t)
+}
+
+func TestRefusedPacksKeepNoRecordFromItsLock(t *testing.T) {
+	t.Parallel()
+	s := newLockSite(t)
+	storeSnapshot(t, s.r, nil, noise(1, 1<<10), nil)
+	s.putPacks()
+	s.fake.Advance(20 * day)
+	s.setIntercept(func(w http.ResponseWriter, r *http.Request) bool {
+		isRefused := r.URL.Query().Has("retention") && strings.Contains(r.URL.Path, packsDir)
+		if isRefused {
+			w.WriteHeader(http.StatusForbidden)
+			fmt.Fprint(w, "<Error><Code>AccessDenied</Code></Error>")
+		}
+		return isRefused
+	})
+
+	_, err := s.locked.Renew(t.Context(), s.state, false)
+	if err == nil {
+		t.Error("the renewal has succeeded")
+	}
+	for _, h := range got(s.locked.histories(t.Context(), snapshotsDir))(t) {
+		must(t, s.locked.checkLocked(t.Context(), h.latest(), s.fake.Now().Add(testPeriod)))
+	}
+}
+
 func TestPastOutsideTheRepositorysLife(t *testing.T) {
 	t.Parallel()
 	s := newLockSite(t)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -75,7 +76,7 @@ func (b *LockedBucket) Renew(ctx context.Context, last LockState, keepsHidden bo
 		done = LockState{}
 	}
 	next := LockState{Until: lockEnd(now, b.period), Listed: listed, KeepsHidden: keepsHidden}
-	r := renewal{bucket: b, until: next.Until}
+	r := renewal{bucket: b, now: now, until: next.Until}
 	for _, histories := range slices.Backward(groups) { // so that no record is locked for longer than its packs
 		var due []version
 		for _, h := range histories {
@@ -94,11 +95,11 @@ func (b *LockedBucket) Renew(ctx context.Context, last LockState, keepsHidden bo
 		}
 
 		err := r.extendAll(ctx, due)
-		if err != nil {
+		if err != nil && !errors.Is(err, errTooManyRefusals) {
 			return last, err
 		}
 	}
-	if r.refusals > 0 {
+	if r.firstRefusal != nil {
 		return last, r.firstRefusal
 	}
 
@@ -114,16 +115,22 @@ func (b *LockedBucket) forgetCovered(state LockState) {
 	}
 }
 
-// maxRefusals ends a renewal that the server does not permit. A few bad files must not keep the others from being locked.
+// maxRefusals ends the renewal of one kind of files if the server does not permit it. A few bad files must not keep the others
+// from being locked.
 const maxRefusals = 20
+
+var errTooManyRefusals = errors.New("too many refusals")
 
 // renewal extends locks to one time.
 type renewal struct {
 	bucket *LockedBucket
+	now    time.Time
 	until  time.Time
 
+	governed atomic.Int64 // counts the versions that stay in governance mode
+
 	mu           sync.Mutex
-	refusals     int
+	refusals     int // among the present kind of files
 	firstRefusal error
 }
 
@@ -133,6 +140,7 @@ func (r *renewal) extendAll(ctx context.Context, versions []version) error {
 		return nil
 	}
 
+	r.refusals = 0
 	group, groupCtx := errgroup.WithContext(ctx)
 	group.SetLimit(maxParallelRequests)
 	for _, v := range versions {
@@ -148,7 +156,7 @@ func (r *renewal) extendAll(ctx context.Context, versions []version) error {
 
 	sample := slices.MaxFunc(versions, func(a, b version) int { return a.written.Compare(b.written) })
 	err = r.bucket.checkLocked(ctx, sample, r.until)
-	if err != nil {
+	if err != nil && !isGoverned(err) {
 		r.bucket.known.Clear()
 	}
 	return r.judge(ctx, sample, err)
@@ -156,19 +164,32 @@ func (r *renewal) extendAll(ctx context.Context, versions []version) error {
 
 func (r *renewal) extend(ctx context.Context, v version) error {
 	key := versionKey{v.name, v.id}
-	known, isKnown := r.bucket.known.Load(key)
-	if isKnown && !known.(knownLock).until.Before(r.until) {
+	stored, _ := r.bucket.known.Load(key)
+	known, _ := stored.(knownLock)
+	if !known.until.Before(r.until) {
 		return nil
+	}
+	if known.governedUntil.After(r.now) && r.governed.Load() >= maxRefusals { // the key's rights have not changed
+		return &governedError{known.governedUntil}
 	}
 
 	err := r.bucket.extend(ctx, v, r.until)
 	if err == nil {
 		r.bucket.known.Store(key, knownLock{until: r.until, written: v.written})
 	}
+	if governed, ok := errors.AsType[*governedError](err); ok {
+		r.governed.Add(1)
+		r.bucket.known.Store(key, knownLock{written: v.written, governedUntil: governed.until})
+	}
 	return err
 }
 
-// judge returns the error of a request if the renewal must end.
+func isGoverned(err error) bool {
+	_, ok := errors.AsType[*governedError](err)
+	return ok
+}
+
+// judge returns an error if no further request should follow.
 func (r *renewal) judge(ctx context.Context, v version, err error) error {
 	if errors.Is(err, ErrNotFound) { // an audit tells whether the file is missed
 		return nil
@@ -179,12 +200,14 @@ func (r *renewal) judge(ctx context.Context, v version, err error) error {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.refusals++
+	if !isGoverned(err) { // that says nothing about the other files
+		r.refusals++
+	}
 	if r.firstRefusal == nil {
 		r.firstRefusal = fmt.Errorf("lock %s: %w", v.name, err)
 	}
 	if r.refusals < maxRefusals {
 		return nil
 	}
-	return r.firstRefusal
+	return errTooManyRefusals
 }

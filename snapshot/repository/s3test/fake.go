@@ -32,6 +32,10 @@ type Faults struct {
 	IgnoresLocks    bool // it stores locks, but deletes all the same
 	ForgetsLocks    bool // it accepts locks, but stores none
 	DeniesLocks     bool // the access key may not set locks
+
+	// Governs is the bucket's default retention in governance mode. As at MinIO, only a bypass changes that mode.
+	Governs      time.Duration
+	DeniesBypass bool // the access key may not bypass governance mode
 }
 
 type fakeVersion struct {
@@ -45,6 +49,7 @@ type fakeVersion struct {
 
 	data        []byte
 	lockedUntil time.Time
+	isGoverned  bool
 }
 
 func (v *fakeVersion) isMarker() bool { return v.XMLName.Local == "DeleteMarker" }
@@ -162,6 +167,9 @@ func (f *Fake) put(w http.ResponseWriter, r *http.Request, key string, body []by
 	if !f.faults.ForgetsLocks {
 		v.lockedUntil = until
 	}
+	if until.IsZero() && f.faults.Governs > 0 {
+		v.lockedUntil, v.isGoverned = f.now.Add(f.faults.Governs), true
+	}
 	w.Header().Set("X-Amz-Version-Id", v.ID)
 	w.Header().Set("ETag", v.ETag)
 }
@@ -171,6 +179,11 @@ func (f *Fake) serveVersion(w http.ResponseWriter, r *http.Request, key string, 
 	i := slices.IndexFunc(versions, func(v *fakeVersion) bool { return v.ID == id })
 	if id == "" {
 		i = len(versions) - 1
+	}
+
+	bypasses := r.Header.Get("X-Amz-Bypass-Governance-Retention") == "true" && !f.faults.DeniesBypass
+	if i >= 0 && versions[i].isGoverned && bypasses {
+		versions[i].lockedUntil = time.Time{}
 	}
 
 	switch {
@@ -191,17 +204,26 @@ func (f *Fake) serveVersion(w http.ResponseWriter, r *http.Request, key string, 
 	case versions[i].lockedUntil.IsZero():
 		refuse(w, http.StatusNotFound, "NoSuchObjectLockConfiguration")
 	default:
-		fmt.Fprintf(w, "<Retention><Mode>COMPLIANCE</Mode><RetainUntilDate>%s</RetainUntilDate></Retention>", versions[i].lockedUntil.Format(time.RFC3339))
+		versions[i].writeRetention(w)
 	}
+}
+
+func (v *fakeVersion) writeRetention(w io.Writer) {
+	mode := "COMPLIANCE"
+	if v.isGoverned {
+		mode = "GOVERNANCE"
+	}
+	fmt.Fprintf(w, "<Retention><Mode>%s</Mode><RetainUntilDate>%s</RetainUntilDate></Retention>", mode, v.lockedUntil.Format(time.RFC3339))
 }
 
 func (f *Fake) lock(w http.ResponseWriter, v *fakeVersion, body []byte) {
 	var retention struct{ RetainUntilDate time.Time }
 	err := xml.Unmarshal(body, &retention)
-	if err != nil || f.faults.DeniesLocks || f.faults.LacksObjectLock || retention.RetainUntilDate.Before(v.lockedUntil) {
+	isGoverned := v.isGoverned && v.lockedUntil.After(f.now)
+	if err != nil || isGoverned || f.faults.DeniesLocks || f.faults.LacksObjectLock || retention.RetainUntilDate.Before(v.lockedUntil) {
 		refuse(w, http.StatusForbidden, "AccessDenied")
 	} else if !f.faults.ForgetsLocks {
-		v.lockedUntil = retention.RetainUntilDate
+		v.lockedUntil, v.isGoverned = retention.RetainUntilDate, false
 	}
 }
 
