@@ -10,6 +10,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/backupconfig"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/snapshot/repository"
 	"vmctl/snapshot/repository/s3test"
@@ -118,6 +119,40 @@ func TestLockedTargetGetsANewKey(t *testing.T) {
 	b.Must(err)
 	if p := b.target("cloud"); p.Key != key || p.Lock == 0 {
 		t.Errorf("the target has the key %q, and the lock %v", p.Key, p.Lock)
+	}
+}
+
+func TestNewKeyIsLockedAtOnce(t *testing.T) {
+	t.Parallel()
+	const key = "a key that no lost host knows"
+	for name, change := range map[string]func(*fixture) error{
+		"command": func(b *fixture) error {
+			_, err := b.Rekey(t.Context(), "cloud", api.RekeyOptions{Key: key})
+			return err
+		},
+		"recovery": func(b *fixture) error {
+			r, err := b.repos.get(t.Context(), b.target("cloud"))
+			b.Must(err)
+			b.Must(b.catalog.putKeyFirst(b.target("cloud"), key))
+			record := operation.Record{Source: "cloud", Repository: r.ID(), KeyDigest: keyDigest(key)}
+			_, err = b.recoverRekey(t.Context(), operation.As[operation.RekeyParams](record))
+			return err
+		},
+	} {
+		fake, server, options := newBucket(t)
+		b := newFixture(t)
+		b.addTarget(options, new(lockSeconds))
+		b.Must(change(b))
+
+		before := fake.Now()
+		fake.Advance(time.Second)
+		_, err := s3test.Destroy(t.Context(), server, s3test.Bucket)
+		b.Must(err)
+		options.URL, options.Key = backupconfig.WithAsOf(options.URL, before), key
+		_, err = newFixture(t).AddPlace(t.Context(), options)
+		if err != nil {
+			t.Errorf("after the %s: %v", name, err)
+		}
 	}
 }
 

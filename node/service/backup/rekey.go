@@ -181,5 +181,11 @@ func (c *Catalog) committedTarget(name string) (p *records.BackupTarget, _ error
 	if !errors.Is(err, unchanged) {
 		return nil, err
 	}
-	return p, nil
+	if p == nil {
+		return nil, nil
+	}
+
+	targets := []records.BackupTarget{*p}
+	err = c.addLocks(targets)
+	return &targets[0], err
 }
