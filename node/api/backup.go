@@ -7,6 +7,9 @@ type BackupTarget struct {
 	Name   string `json:"name"`
 	URL    string `json:"url"`
 	Sealed bool   `json:"sealed"`
+	// Region and CA are those that a bucket was added with.
+	Region string `json:"region,omitempty"`
+	CA     string `json:"ca,omitempty"`
 	// EarlierKey is set if the repository has one of the target's earlier keys, as a rotated disk can.
 	EarlierKey bool `json:"earlier_key,omitempty"`
 	// New is set if the target's repository was just created. Only then does the response include

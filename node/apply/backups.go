@@ -61,7 +61,8 @@ func (p *planner) planTarget(ctx context.Context, d *Target, current api.BackupT
 	lock := *cmp.Or(options.LockSeconds, &current.LockSeconds)
 	differences := specs.Differences(fields{"url": current.URL, "limit": specs.Size(current.LimitBytes), "lock": durationText(current.LockSeconds)},
 		fields{"url": options.URL, "limit": specs.Size(options.LimitBytes), "lock": durationText(lock)})
-	if len(differences) == 0 && (!d.namesCredentials() || options.AccessKey == "") {
+	isSameServer := cmp.Or(options.Region, current.Region) == current.Region && cmp.Or(options.CA, current.CA) == current.CA
+	if len(differences) == 0 && isSameServer && (!d.namesCredentials() || options.AccessKey == "") {
 		return
 	}
 
@@ -133,10 +134,16 @@ func (p *planner) targetOptions(d *Target, current api.BackupTarget) (api.Backup
 			options.LockSeconds = new(lock.Seconds())
 		}
 	}
+	if d.CA != "" && d.CAFile != "" {
+		return options, errors.New("give either ca or ca_file")
+	}
+	keepsCredentials := current.URL != "" && !d.namesCredentials() && slices.Contains(d.NeedsSecrets, secretCredentials)
+	if keepsCredentials {
+		options.Region, options.CA = d.Region, d.CA
+	}
 	if current.URL != "" && options.URL == current.URL && options.LimitBytes == current.LimitBytes && options.LockSeconds == nil {
 		return p.withNamedCredentials(d, options), nil
 	}
-	keepsCredentials := current.URL != "" && !d.namesCredentials() && slices.Contains(d.NeedsSecrets, secretCredentials)
 	if strings.HasPrefix(d.URL, "s3:") && !keepsCredentials {
 		if err := p.AddBucketSettings(*d, &options); err != nil {
 			return options, err

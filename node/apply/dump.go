@@ -40,7 +40,6 @@ var notCovered = []string{
 	"the web console, accounts and single sign-on",
 	"load balancing and its services",
 	"second sites, and the sites that this one accepts",
-	"the region and CA of a bucket",
 }
 
 type dumper struct {
@@ -172,7 +171,7 @@ func (d *dumper) addBackups(ctx context.Context) error {
 	}
 
 	for _, target := range targets {
-		document := Target{Name: target.Name, URL: target.URL, Lock: durationText(target.LockSeconds)}
+		document := Target{Name: target.Name, URL: target.URL, Lock: durationText(target.LockSeconds), Region: target.Region, CA: target.CA}
 		document.Header = Header{Kind: kindTarget, NeedsSecrets: []string{secretKeyFile}}
 		if backupconfig.IsBucket(target.URL) {
 			document.NeedsSecrets = append(document.NeedsSecrets, secretCredentials)

@@ -37,7 +37,8 @@ func useFilledSite(t *testing.T, guests ...specs.Spec) {
 			{"node": "c", "location": "usb:1111:2222"}, {"node": "gone", "location": "usb:1:2"}]}]`,
 		"/v1/dr": `{"sites": [{"name": "hq"}], "guests": [
 			{"vm": "db", "uuid": "db-uuid", "site": "hq", "rpo_seconds": 90, "rate": 1250000, "if_unreachable": "wait"}]}`,
-		"/v1/backup/places": `[{"name": "cloud", "url": "s3:https://s3.invalid/b", "limit_bytes": 1073741824, "lock_seconds": 2592000, "plans": [
+		"/v1/backup/places": `[{"name": "cloud", "url": "s3:https://s3.invalid/b", "limit_bytes": 1073741824, "lock_seconds": 2592000,
+			"region": "eu-west-3", "ca": "a\ncertificate\n", "plans": [
 			{"schedule": "daily"}, {"vm": "removed-uuid", "removed_vm": "old", "schedule": "daily"},
 			{"vm": "db", "schedule": "hourly", "no_memory": true, "quiesce": false,
 			"keep": {"last": 1, "hourly": 2, "daily": 3, "weekly": 4, "monthly": 5, "yearly": -1}}]}]`,
@@ -108,7 +109,7 @@ func TestDumpCoversEveryKindAndKey(t *testing.T) {
 	maps.DeleteFunc(isSet, func(key string, isSet bool) bool { return isSet || strings.HasPrefix(key, "guests.attachments.") })
 	secrets := lines{"guests.append", "guests.cloud_init.network_config", "guests.cloud_init.password", "guests.cloud_init.user_data"}
 	bookkeeping := lines{"guests.cdroms.copy", "guests.cloud_init.cloned", "guests.cloud_init.revision", "guests.disks.volume", "guests.no_udp_offloads"}
-	onTheClient := lines{"guests.defaults", "targets.ca_file", "targets.credentials", "targets.key_file", "targets.profile", "targets.region"}
+	onTheClient := lines{"guests.defaults", "targets.ca_file", "targets.credentials", "targets.key_file", "targets.profile"}
 	expectLines(t, "keys that the dump drops", slices.Sorted(maps.Keys(isSet)), slices.Sorted(slices.Values(slices.Concat(secrets, bookkeeping, onTheClient))))
 
 	var needed lines

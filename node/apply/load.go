@@ -86,6 +86,7 @@ type Target struct {
 	Profile     string      `yaml:"profile"`
 	Region      string      `yaml:"region"`
 	CAFile      string      `yaml:"ca_file"`
+	CA          string      `yaml:"ca"` // in PEM
 }
 
 type scheduleDocument struct {

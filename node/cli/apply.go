@@ -57,7 +57,9 @@ func applyFiles(c *cli.Context) error {
 	agent := agentClient(c)
 	agent.Force = c.Bool("force")
 	addBucketSettings := func(t apply.Target, options *api.BackupTargetOptions) error {
-		return resolveBucket(awsOptions{File: t.Credentials, Profile: t.Profile, Region: t.Region, CAFile: t.CAFile, Getenv: os.Getenv}, options)
+		err := resolveBucket(awsOptions{File: t.Credentials, Profile: t.Profile, Region: t.Region, CAFile: t.CAFile, Getenv: os.Getenv}, options)
+		options.CA = cmp.Or(t.CA, options.CA)
+		return err
 	}
 	options := apply.Options{Restart: c.Bool("restart"), Pending: c.Bool("pending"), StopTimeout: timeout, AddBucketSettings: addBucketSettings}
 	plan, err := apply.NewPlan(c.Context, agent, desired, options)

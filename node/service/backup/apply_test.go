@@ -1,6 +1,7 @@
 package backup_test
 
 import (
+	"encoding/pem"
 	"fmt"
 	"net/http/httptest"
 	"os"
@@ -80,4 +81,34 @@ func TestLockAndAsOfOnTheCommandLine(t *testing.T) {
 	expect("vmctl backup target add before"+bucket+"--as-of 20270131", "is not a date")
 	expect("vmctl backup target add before"+bucket+"--as-of "+fake.Now().Format(time.RFC3339), "backup target before has 0 backups")
 	expect("vmctl backup prune before", "read-only")
+}
+
+func TestDumpRebuildsABucketWithItsRegionAndCA(t *testing.T) {
+	server := httptest.NewTLSServer(s3test.NewFake(time.Now()))
+	defer server.Close()
+	old, fresh, dir := agenttest.New(t), agenttest.New(t), t.TempDir()
+	apply := func(n *agenttest.Agent, document, want string) {
+		t.Helper()
+		n.Must(os.WriteFile(dir+"/site.yaml", []byte(document), 0o600))
+		got := clitest.Run(n, "vmctl apply -f "+dir).Output()
+		if !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+
+	old.Must(os.WriteFile(dir+"/credentials", []byte("aws_access_key_id = a\naws_secret_access_key = b\n"), 0o600))
+	old.Must(os.WriteFile(dir+"/ca", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o600))
+	clitest.MustRun(old, fmt.Sprintf("vmctl backup target add cloud s3:%s/%s/site --region eu-west-3 --ca-file %s/ca "+
+		"--credentials %[3]s/credentials --key-file %[3]s/key", server.URL, s3test.Bucket, dir))
+	dump := clitest.Run(old, "vmctl apply --dump").Stdout
+	apply(old, dump, "nothing to change")
+
+	apply(fresh, dump+"key_file: key\ncredentials: credentials\n", "create backup-target cloud")
+	if again := clitest.Run(fresh, "vmctl apply --dump").Stdout; again != dump || !strings.Contains(dump, "region: eu-west-3") {
+		t.Errorf("the new site is\n%s\nand the old one\n%s", again, dump)
+	}
+
+	edited := strings.Replace(dump, "eu-west-3", "eu-west-1", 1)
+	apply(old, edited, "update backup-target cloud")
+	apply(old, edited, "nothing to change")
 }

@@ -209,7 +209,9 @@ func duplicateTarget(p records.BackupTarget, all []records.BackupTarget) (string
 
 // targetStatus returns the API view of a target, with its plans, backup count and free space.
 func (ts *Targets) targetStatus(ctx context.Context, p records.BackupTarget) api.BackupTarget {
-	view := api.BackupTarget{Name: p.Name, URL: p.URL, Sealed: p.Key != "", LimitBytes: p.Limit, NextRuns: map[string][]api.Time{}}
+	view := api.BackupTarget{
+		Name: p.Name, URL: p.URL, Sealed: p.Key != "", Region: p.Region, CA: p.CA, LimitBytes: p.Limit, NextRuns: map[string][]api.Time{},
+	}
 	ts.addLockStatus(&view, p)
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
