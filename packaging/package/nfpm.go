@@ -13,7 +13,7 @@ import (
 // nfpm is pinned, because another version may produce different bytes.
 const (
 	nfpmModule  = "github.com/goreleaser/nfpm/v2/cmd/nfpm"
-	nfpmVersion = "v2.49.2"
+	nfpmVersion = "v2.49.1"
 )
 
 // ensureNfpm returns the path of the cached nfpm binary, which it installs on first use.
