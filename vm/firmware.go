@@ -196,6 +196,7 @@ func appendVariables(state, variables []byte) []byte {
 	if n := binary.LittleEndian.Uint64(variables[lengthAt:]); n > 0 && n < uint64(len(variables)) && n%flashPageSize == 0 {
 		variables = variables[:n]
 	}
+	//lint:ignore SA1019 Stored device states have this format.
 	compressed := s2.Encode(nil, variables)
 	return append(binary.BigEndian.AppendUint32(append(state, compressed...), uint32(len(compressed))), variablesTrailer...)
 }

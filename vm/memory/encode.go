@@ -179,6 +179,7 @@ func (e *chunkEncoder) chunk(b *batch, codec byte) (_ Chunk, err error) {
 	flags := byte(0)
 	if codec != 0 && len(b.payload) > 0 && e.shouldTryCompression() {
 		if codec == flagS2 { // out has capacity for the worst case
+			//lint:ignore SA1019 The protocol between hosts specifies S2.
 			out, flags = out[:start+len(s2.Encode(out[start:cap(out)], b.payload))], flagS2
 		} else {
 			out, flags = e.compressor.EncodeAll(b.payload, out), flagZstd

@@ -10,6 +10,7 @@ import (
 
 // compressState compresses the device state, which is mostly zeros, and describes it in end. The result is valid until the next call.
 func (s *Sender) compressState(state []byte, end *endMessage) []byte {
+	//lint:ignore SA1019 The protocol between hosts specifies S2.
 	s.compressedState = s2.Encode(s.compressedState[:cap(s.compressedState)], state)
 	end.BlobSum, end.CompressedS2 = fastSum(state), true
 	return s.compressedState
