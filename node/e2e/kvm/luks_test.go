@@ -32,7 +32,7 @@ func (s *site) checkLUKS() {
 	s.Cleanup(func() { s.shell("umount --lazy %s || true", s.A.StateDir()) })
 	s.must(s.FormCluster(s.Context()))
 	s.cli(s.A, "pool add thin lvmthin:locked-vg/pool")
-	s.startWriter("--disk image=" + writerImage + ",pool=thin,replica-pool=local --protection restart")
+	s.startWriter("--disk image=" + writerImage + ",pool=thin,replica-pool=local --protection restart --allow-unencrypted")
 	report, _ := s.A.RunVmctl(s.Context(), "doctor") // other findings may fail it
 	for _, place := range []string{s.A.StateDir(), "lvmthin:locked-vg/pool", "/dev/mapper/luks-swap"} {
 		if !strings.Contains(report, place+" is on dm-crypt") {
