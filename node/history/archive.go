@@ -122,6 +122,9 @@ func (a *Archive) current() head {
 	return a.head
 }
 
+// LastInUse returns the time of the last checkpoint, or an earlier one after a long break.
+func (a *Archive) LastInUse() time.Time { return time.Unix(a.current().now(), 0) }
+
 // Changed returns a channel that is closed by the next write.
 func (a *Archive) Changed() <-chan struct{} {
 	a.mu.Lock()
@@ -181,6 +184,9 @@ func cloneMap[V any](m map[string]V) map[string]V {
 func (w *writer) appendOwn(e Entry) error {
 	e.Stream = w.Stream
 	e.Serial = max(w.Have[w.Stream]+1, uint64(max(0, time.Now().UnixMicro())))
+	if time.Now().Unix() < w.Clock {
+		e.NotBefore = w.Clock
+	}
 	return w.append(e)
 }
 

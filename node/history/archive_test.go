@@ -179,6 +179,49 @@ func TestEntriesLeaveByAge(t *testing.T) {
 	})
 }
 
+// setClock makes the archive remember a time that differs from the host's clock, as after a step of that clock.
+func setClock(t *testing.T, a *Archive, ahead time.Duration) {
+	t.Helper()
+	must(t, a.update(func(w *writer) error {
+		w.Clock = time.Now().Add(ahead).Unix()
+		return nil
+	}))
+}
+
+func TestFirstStartInTheFutureExpiresNothing(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
+		a, limits := open(t, "a"), Limits{DefaultMaxAge, MaxBytes}
+		setClock(t, a, 70*365*day)
+		must(t, a.Append(event("", "today")))
+		_, err := a.Prune(t.Context(), limits)
+		must(t, err)
+		wantMessages(t, a, "today")
+
+		time.Sleep(DefaultMaxAge + day)
+		if !a.NeedsPruning(limits) {
+			t.Error("the entries no longer leave by age")
+		}
+		_, err = a.Prune(t.Context(), limits)
+		must(t, err)
+		wantMessages(t, a, "")
+	})
+}
+
+func TestEventOfAHostWithAnEmptyBatteryStays(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
+		const behind = 20 * 365 * day
+		a, b, limits := open(t, "a"), open(t, "b"), Limits{DefaultMaxAge, MaxBytes}
+		setClock(t, a, behind)
+		must(t, a.Append(event("", "token")))
+		copyAll(t, a, b, "a")
+
+		age(t, b, limits, behind+399*day)
+		wantMessages(t, b, "token")
+		age(t, b, limits, 2*day)
+		wantMessages(t, b, "")
+	})
+}
+
 // TestFloodDisplacesOnlyItself repeats an event, a guest's outage and the end of a watch, each far beyond the limit.
 func TestFloodDisplacesOnlyItself(t *testing.T) {
 	bubbletest.Test(t, func(t *testing.T) {

@@ -7,6 +7,6 @@
 //   - An entry is copied only after all that its writer had at the time. So a watch never claims more than the changes before it tell.
 //   - Entries leave by age. Beyond MaxBytes, only the topics with the most entries on a day lose some, so what repeats
 //     displaces nothing but itself.
-//   - A clock that is far ahead does not expire the history at once.
+//   - A clock that is far ahead does not expire the history at once, and one that has fallen behind does not make new entries old.
 //   - The file is apart from the agent's database. Its size and its failures never delay a lease.
 package history

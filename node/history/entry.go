@@ -12,6 +12,8 @@ import (
 type Entry struct {
 	Stream string `msgpack:"o"` // the writer's node, a slash, and a random part
 	Serial uint64 `msgpack:"q"` // rises within the stream
+	// NotBefore is set if the writer's clock had fallen behind, to the latest time that the writer had known.
+	NotBefore int64 `msgpack:"n,omitempty"`
 
 	Event    *AuditEvent            `msgpack:"a,omitempty"`
 	Change   *availability.Change   `msgpack:"c,omitempty"`

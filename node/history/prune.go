@@ -27,8 +27,12 @@ type Limits struct {
 // NeedsPruning reports whether a day has passed since Prune, or the archive is too large.
 func (a *Archive) NeedsPruning(limits Limits) bool {
 	h := a.current()
-	return h.Bytes > limits.Bytes || h.Clock-h.Pruned >= secondsPerDay
+	now := h.now()
+	return h.Bytes > limits.Bytes || now-h.Pruned >= secondsPerDay || now < h.Pruned
 }
+
+// now returns the time by which entries age. Either clock may be ahead, because Clock starts at whatever the host's has shown.
+func (h head) now() int64 { return min(h.Clock, time.Now().Unix()) }
 
 // cell holds the entries of one topic on one day.
 type cell struct {
@@ -50,7 +54,7 @@ type item struct {
 // that has cost. Only one Prune may run at a time.
 func (a *Archive) Prune(ctx context.Context, limits Limits) (thinned int, _ error) {
 	before := a.current()
-	cells, obsolete, err := a.survey(ctx, before.Last, before.Clock-int64(limits.Age.Seconds()))
+	cells, obsolete, err := a.survey(ctx, before.Last, before.now()-int64(limits.Age.Seconds()))
 	if err != nil {
 		return 0, err
 	}
@@ -70,7 +74,7 @@ func (a *Archive) Prune(ctx context.Context, limits Limits) (thinned int, _ erro
 	return len(excess), a.update(func(w *writer) error {
 		// Count anew, because a damaged entry is never removed.
 		w.Bytes += bytesUpTo(cells, before.Bytes) + sum(obsolete) - before.Bytes
-		w.Pruned = w.Clock
+		w.Pruned = w.now()
 		return nil
 	})
 }
@@ -134,10 +138,13 @@ func (a *Archive) survey(ctx context.Context, last uint64, horizon int64) (cells
 	return cells, obsolete, err
 }
 
-// isExpired keeps the facts that a report about the oldest day needs.
+// isExpired keeps the facts that a report about the oldest day needs, and what only a wrong clock has made old.
 func isExpired(e Entry, horizon int64) bool {
 	if e.Event == nil {
 		horizon -= int64(availability.Lookback.Seconds())
+	}
+	if e.NotBefore >= horizon && e.NotBefore <= time.Now().Unix() {
+		return false
 	}
 	return e.time() < horizon
 }
