@@ -231,7 +231,7 @@ func (r *GuestReport) addFailovers(takeovers []Takeover, window interval) {
 	takeovers = slices.CompactFunc(takeovers, func(a, b Takeover) bool { return a.Time == b.Time && a.Epoch == b.Epoch })
 
 	for _, t := range takeovers {
-		if t.Time >= window.from && t.Time <= window.until {
+		if window.contains(t.Time) {
 			r.Failovers = append(r.Failovers, FailoverReport{
 				Time: timeOf(t.Time), From: t.From, To: t.To, Cause: t.Cause, Lost: cmp.Or(t.Lost, LostUnknown), LostSeconds: t.LostSeconds,
 			})
@@ -245,7 +245,7 @@ func (r *GuestReport) addBackups(backups []Backup, window interval) {
 	for _, backup := range slices.Compact(backups) {
 		at := time.UnixMilli(backup.TimeMS)
 		switch {
-		case at.Unix() < window.from || at.Unix() > window.until:
+		case !window.contains(at.Unix()):
 		case !backup.IsTest:
 			r.Backups++
 			r.LastBackup.Time = at

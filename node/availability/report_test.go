@@ -96,6 +96,24 @@ func TestTimeline(t *testing.T) {
 		"its host is shut down": {
 			onA(4).sees(2, 1, Stopped).closed().watch("b", "1", 0, 12).watch("a", "2", 8, 12).sees(8, 1, Starting).sees(9, 1, Protected), "##ppppppp###",
 		},
+		"its host dies while a snapshot pauses it": {
+			onA(4).sees(3, 1, Planned).watch("b", "1", 0, 12).takesOver(6, CauseFailure).sees(6, 2, Starting).sees(8, 2, Unprotected), "###pdddduuuu",
+		},
+		"its host dies while it starts": {
+			onA(4).sees(1, 1, Stopped).sees(3, 1, Starting).watch("b", "1", 0, 12).watch("a", "2", 8, 12).sees(8, 1, Starting).sees(9, 1, Protected), "#pppddddd###",
+		},
+		"its host dies while it stops": {
+			onA(4).sees(3, 1, Planned).watch("b", "1", 0, 12).watch("a", "2", 8, 12).sees(8, 1, Stopped), "###ppppppppp",
+		},
+		"its host stops it, and reboots": {
+			onA(4).sees(3, 1, Planned).closed().watch("b", "1", 0, 12).watch("a", "2", 8, 12).sees(8, 1, Starting).sees(9, 1, Protected), "###pppppp###",
+		},
+		"its host boots again, and looks for its QEMU": {
+			onA(4).sees(3, 1, Planned).watch("b", "1", 0, 12).watch("a", "2", 8, 12).sees(8, 1, Unknown).sees(9, 1, Stopped), "###ppppp?ppp",
+		},
+		"and then starts it": {
+			onA(4).sees(3, 1, Planned).watch("b", "1", 0, 12).watch("a", "2", 8, 12).sees(8, 1, Unknown).sees(9, 1, Starting), "###pdddd?ddd",
+		},
 		"it stays stopped after a crash": {onA(6).sees(2, 1, Crashed).watch("a", "1", 6, 12).sees(6, 1, Stopped), "##dddddddddd"},
 		"it is removed and restored":     {onA(12).sees(3, 1, Removed).sees(8, 2, Starting).sees(9, 2, Protected), "###     p###"},
 	} {

@@ -15,6 +15,8 @@ func (i interval) within(limits interval) interval {
 	return interval{from, max(from, min(i.until, limits.until))}
 }
 
+func (i interval) contains(second int64) bool { return i.from <= second && second < i.until }
+
 func (i interval) seconds() int64 { return i.until - i.from }
 
 // span is what one host says about a guest for an interval.
@@ -131,9 +133,12 @@ type timeline struct {
 // build covers the time from the guest's creation. A guest that no longer exists ends with its removal, or else its last observation.
 func (t *timeline) build(spans []span, created int64, exists bool) []period {
 	last := span{interval: interval{until: created}}
-	for _, s := range spans {
+	for i, s := range spans {
+		if last.until < created && created <= s.from { // a host's clock had fallen behind
+			last, t.counted = span{interval: interval{until: created}}, ""
+		}
 		if s.from > last.until {
-			t.fillGap(last, s)
+			t.fillGap(last, s, isMeantToRun(spans[i:]))
 		}
 		t.observe(s)
 		last = s
@@ -143,6 +148,12 @@ func (t *timeline) build(spans []span, created int64, exists bool) []period {
 		t.add(interval{last.until, math.MaxInt64}, Unknown)
 	}
 	return t.periods
+}
+
+// isMeantToRun judges by the first span that tells.
+func isMeantToRun(spans []span) bool {
+	i := slices.IndexFunc(spans, func(s span) bool { return s.state != Unknown })
+	return i >= 0 && spans[i].state != Stopped && spans[i].state != Removed
 }
 
 func (t *timeline) observe(s span) {
@@ -183,7 +194,7 @@ const maxHandover = 5
 // maxWatchLag is how many seconds the known end of a lost host's watch can be before the last contact with that host.
 const maxWatchLag = 2
 
-func (t *timeline) fillGap(before, after span) {
+func (t *timeline) fillGap(before, after span, shouldRunAfter bool) {
 	gap := interval{before.until, after.from}
 	takeover := t.takeoverBetween(before, after)
 	cause := takeover.Cause
@@ -198,6 +209,9 @@ func (t *timeline) fillGap(before, after span) {
 			unobserved := interval{gap.from, takeover.LastContact}.within(gap)
 			t.add(unobserved, Unknown)
 			gap.from = unobserved.until
+		}
+		if before.state != Stopped && !before.watch.IsClosed && shouldRunAfter { // the host's loss ends a planned pause
+			t.counted = Down
 		}
 		t.addWhereWatched(gap, downIf(t.counted != Planned))
 	default:

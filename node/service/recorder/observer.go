@@ -4,6 +4,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	"vmctl/node/availability"
@@ -38,6 +39,8 @@ type observed struct {
 	// waitingSince is when the guest began to wait for its start, or 0.
 	waitingSince int64
 	arrival      *arrival // nil once the guest has run here
+	// hadCrashed is set while the guest stays stopped after a crash that an earlier observer has seen.
+	hadCrashed bool
 }
 
 func newObserver(s *Service, archive *history.Archive) *observer {
@@ -61,7 +64,7 @@ func (o *observer) tick(ctx context.Context, now int64) {
 		o.watch = availability.Watch{ID: rand.Uint64() | 1, Node: o.service.Node, Boot: o.service.Boot.ID(), From: now}
 	}
 
-	entries := o.look(now)
+	entries := o.look(ctx, now)
 	if ctx.Err() != nil { // an agent that stops lets go of guests that still run
 		return
 	}
@@ -82,13 +85,15 @@ func (o *observer) endWatch() {
 }
 
 // look returns the entries for all that is new.
-func (o *observer) look(now int64) (entries []history.Entry) {
+func (o *observer) look(ctx context.Context, now int64) (entries []history.Entry) {
+	crashed := sync.OnceValue(func() map[string]bool { return o.crashedGuests(ctx) })
+
 	// The removal of a lost host's guest makes this node its owner for less than the time between two looks.
 	removed := slices.DeleteFunc(o.listed, func(g *guest.Guest) bool { return !g.IsRemoved() })
 	o.listed = o.service.Guests.List()
 	for _, g := range slices.Concat(removed, o.listed) {
 		if o.guests[g.ID] == nil && g.IsOwner() && isReported(g.Spec()) {
-			o.guests[g.ID] = &observed{guest: g}
+			o.guests[g.ID] = &observed{guest: g, hadCrashed: !g.ShouldRun() && crashed()[g.ID]}
 		}
 	}
 

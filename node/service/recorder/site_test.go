@@ -254,6 +254,46 @@ func TestGuestThatStaysStoppedAfterACrashIsDown(t *testing.T) {
 	})
 }
 
+// The clock of the observers runs ahead of the agent's, as in TestStateOutlastsTheFactsThatAreRead.
+func TestCrashOutlastsTheFactsThatAreRead(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		archive, err := history.Open(filepath.Join(t.TempDir(), history.FileName), "a", "boot", n.Log)
+		n.Must(err)
+		defer archive.Close()
+		spec := agenttest.Spec("web", specs.ProtectNone)
+		spec.Restart.Policy = specs.RestartNever
+		id := n.MustRun(spec)
+		time.Sleep(30 * time.Second)
+
+		tick, stop := recorder.Observe(t.Context(), n.Base, archive)
+		tick(time.Now())
+		n.QEMU.Crash(id)
+		for range 3 {
+			time.Sleep(time.Second)
+			tick(time.Now())
+		}
+		stop()
+
+		n.Restart()
+		time.Sleep(3 * time.Second)
+		since := time.Now().Add(2 * availability.Lookback)
+		tick, stop = recorder.Observe(t.Context(), n.Base, archive)
+		tick(since)
+		tick(since.Add(time.Second))
+		stop()
+
+		var facts availability.Facts
+		n.Must(archive.ReadSince(t.Context(), since.Add(-availability.Lookback), func(e history.Entry) error {
+			e.AddTo(&facts)
+			return nil
+		}))
+		web := availability.Compute(facts, availability.Query{Since: since, Until: since.Add(time.Second)}).Guests[0]
+		if web.Times != (availability.Times{UnplannedSeconds: 1}) {
+			t.Errorf("the report has %+v", web.Times)
+		}
+	})
+}
+
 // Only the observer's clock runs here, because a week of heartbeats would take half an hour.
 func TestStateOutlastsTheFactsThatAreRead(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {

@@ -24,6 +24,7 @@ func isReported(spec specs.Spec) bool {
 func (o *observer) stateOf(seen *observed, current *state.State, now int64) availability.State {
 	waitingSince := seen.waitingSince
 	seen.waitingSince = 0
+	seen.hadCrashed = seen.hadCrashed && !current.ShouldRun()
 
 	switch {
 	case current.Removed() || !isReported(current.Record().Spec):
@@ -107,7 +108,7 @@ func (o *observer) protectionOf(seen *observed, current *state.State) availabili
 func stateOfStopped(seen *observed, current *state.State) availability.State {
 	hasGivenUp := current.FailureReason() != "" || current.HandlingExit()
 	wasFailing := seen.last.State == availability.Down && len(current.RestartTimes()) > 0
-	if seen.last.State == availability.Crashed || (hasGivenUp && (wasFailing || hasFailed(seen.machine, current))) {
+	if seen.hadCrashed || seen.last.State == availability.Crashed || (hasGivenUp && (wasFailing || hasFailed(seen.machine, current))) {
 		return availability.Crashed
 	}
 	return availability.Stopped
