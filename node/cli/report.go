@@ -28,8 +28,8 @@ func reportCommand() *cli.Command {
 		Description: "Availability is the share of the time outside planned downtime in which a guest is known to have run.\n" +
 			"Time that no host has observed is unknown, and lowers it. Times are exact to a second or two for each change.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "since", Usage: "cover the last `TIME`, such as 24h or 365d, or the time since a date", DefaultText: "30d"},
-			&cli.StringFlag{Name: "until", Usage: "end at `DATE`", DefaultText: "now"},
+			&cli.StringFlag{Name: "since", Usage: "cover the `TIME` before the end, such as 24h or 365d, or the time since a date", DefaultText: "30d"},
+			&cli.StringFlag{Name: "until", Usage: "end at `DATE`; a day without a time is not included", DefaultText: "now"},
 			&cli.BoolFlag{Name: "all-remotes", Usage: "report on the guests of every remote", DisableDefaultText: true},
 		},
 		Action: func(c *cli.Context) error {
@@ -64,15 +64,22 @@ func reportQuery(c *cli.Context, now time.Time) (query availability.Query, err e
 		}
 		query.Until = end
 	}
+	if end.After(now) {
+		end = now
+	}
 	if !c.IsSet("since") {
 		return query, nil
 	}
 
-	window, err := sinceFlag(c, now)
-	if err != nil {
-		return query, err
+	origin := now
+	_, err = parse.Duration(c.String("since"))
+	if err == nil { // a length counts back from the end, as the default does
+		origin = end
 	}
-	query.Since = now.Add(-window)
+	query.Since, err = parsePastTime(c.String("since"), origin)
+	if err != nil {
+		return query, usageErrorf(c, "invalid value %q for flag --since: give a time such as 24h or 30d, or a date such as 2027-01-31", c.String("since"))
+	}
 	if !query.Since.Before(end) {
 		return query, usageErrorf(c, "--since %s leaves no time to report on", c.String("since"))
 	}

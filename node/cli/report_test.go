@@ -2,10 +2,14 @@ package cli
 
 import (
 	"encoding/json"
+	"flag"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"time"
+
+	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
 	"vmctl/node/availability"
@@ -44,10 +48,36 @@ func TestReportTable(t *testing.T) {
 		"db a b failure its last 0.4 s", "db b a drill nothing")
 	wantWords(t, stderr, "node b does not send")
 
-	for _, flags := range []string{"--since 0", "--since 1d --until 2001-01-01", "--until soon"} {
+	for _, flags := range []string{"--since 0", "--since 20270101", "--since today --until 2001-01-01", "--until soon"} {
 		code, _, stderr := run("", strings.Fields("report "+flags)...)
 		if code != 2 {
 			t.Errorf("%s: exit code %d: %s", flags, code, stderr)
+		}
+	}
+}
+
+func TestReportPeriod(t *testing.T) {
+	berlin, err := time.LoadLocation("Europe/Berlin")
+	if err != nil {
+		t.Fatal(err)
+	}
+	now := time.Date(2026, 11, 5, 12, 0, 0, 0, berlin)
+
+	for _, c := range []struct{ since, until, want string }{
+		{"2026-10-01", "2026-11-01", "2026-09-30T22:00:00Z"},
+		{"7d", "2026-10-20", "2026-10-12T22:00:00Z"},
+		{"7d", "2026-12-01", "2026-10-29T11:00:00Z"},
+		{"7d ago", "2026-11-01", "2026-10-29T11:00:00Z"},
+	} {
+		flags := flag.NewFlagSet("report", flag.ContinueOnError)
+		for name, value := range map[string]string{"since": c.since, "until": c.until} {
+			flags.String(name, "", "")
+			_ = flags.Set(name, value)
+		}
+
+		query, err := reportQuery(cli.NewContext(cli.NewApp(), flags, nil), now)
+		if got := query.Since.UTC().Format(time.RFC3339); err != nil || got != c.want {
+			t.Errorf("--since %q --until %s begins at %s, want %s: %v", c.since, c.until, got, c.want, err)
 		}
 	}
 }
