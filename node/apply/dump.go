@@ -47,6 +47,8 @@ type dumper struct {
 	agent  *api.Client
 	nodes  []string
 	guests map[string]api.VM // by name
+	// hasDefaultPool is set if a node puts new disks elsewhere than into specs.LocalPool.
+	hasDefaultPool bool
 }
 
 // NewDump describes a site so that applying the result changes nothing there, and creates the same objects elsewhere.
@@ -110,6 +112,7 @@ func (d *dumper) addPools(ctx context.Context) error {
 	for _, p := range pools {
 		if p.Name != specs.LocalPool && slices.Contains(d.nodes, p.Node) {
 			byName[p.Name] = append(byName[p.Name], p)
+			d.hasDefaultPool = d.hasDefaultPool || p.Default
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(byName)) {

@@ -24,7 +24,7 @@ func (d *dumper) addGuests(ctx context.Context) error {
 			continue
 		}
 
-		spec = withDisksAsTheyAre(spec, v)
+		spec = d.withDisksAsTheyAre(spec, v)
 		spec = withoutBookkeeping(withExplicitDefaults(spec))
 		document := guestDocument{Header: Header{Kind: kindGuest}, Spec: d.withKnownReferences(spec)}
 		document.NeedsSecrets = removeSecrets(&document.Spec)
@@ -57,7 +57,7 @@ func (d *dumper) readGuest(ctx context.Context, uuid string) (v api.VM, spec spe
 
 // withDisksAsTheyAre adds what a spec does not follow: the size that came with an image, and moves. Away from its home, a guest
 // runs on what was its replica, so the place of its disks says nothing.
-func withDisksAsTheyAre(spec specs.Spec, v api.VM) specs.Spec {
+func (d *dumper) withDisksAsTheyAre(spec specs.Spec, v api.VM) specs.Spec {
 	spec.Disks = slices.Clone(spec.Disks)
 	for i := range spec.Disks {
 		disk := &spec.Disks[i]
@@ -74,7 +74,7 @@ func withDisksAsTheyAre(spec specs.Spec, v api.VM) specs.Spec {
 			continue
 		}
 		disk.Format = cmp.Or(file.Format, disk.Format)
-		if file.Pool != "" && file.Pool != cmp.Or(disk.Pool, specs.LocalPool) {
+		if file.Pool != "" && (d.hasDefaultPool || file.Pool != cmp.Or(disk.Pool, specs.LocalPool)) {
 			disk.Pool = file.Pool
 		}
 		if file.ReplicaPool != "" && file.ReplicaPool != cmp.Or(disk.ReplicaPool, disk.Pool, specs.LocalPool) {
