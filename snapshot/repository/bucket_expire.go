@@ -3,13 +3,18 @@ package repository
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
+	"github.com/minio/minio-go/v7"
 	"golang.org/x/sync/errgroup"
 )
+
+// ErrNotFreed means that a server refuses to delete what no lock protects any more.
+var ErrNotFreed = errors.New("the space of pruned data cannot be freed")
 
 // ExpiryResult is the result of Expire.
 type ExpiryResult struct {
@@ -79,6 +84,8 @@ func (b *LockedBucket) removeInOrder(ctx context.Context, versions history) (rem
 		err := b.removeVersion(ctx, v)
 		switch {
 		case err == nil, errors.Is(err, ErrNotFound):
+		case isRefusal(ctx, err) && b.isUnprotected(ctx, v):
+			return versions[:i], fmt.Errorf("%w: delete %s: %w; give the access key s3:DeleteObjectVersion", ErrNotFreed, v.name, err)
 		case isRefusal(ctx, err):
 			return versions[:i], nil
 		default:
@@ -86,6 +93,22 @@ func (b *LockedBucket) removeInOrder(ctx context.Context, versions history) (rem
 		}
 	}
 	return versions, nil
+}
+
+// isUnprotected reports whether the server confirms that a version's lock has ended, and shows no legal hold.
+func (b *LockedBucket) isUnprotected(ctx context.Context, v version) bool {
+	if v.isMarker {
+		return true
+	}
+
+	client := b.client.Load()
+	_, end, err := client.GetObjectRetention(ctx, b.bucket, b.prefix+v.name, v.id)
+	if err != nil || end == nil || end.Add(requestTimeout).After(b.clock.read().server) { // it may have ended since the refusal
+		return false
+	}
+
+	hold, err := client.GetObjectLegalHold(ctx, b.bucket, b.prefix+v.name, minio.GetObjectLegalHoldOptions{VersionID: v.id})
+	return err != nil || hold == nil || *hold != minio.LegalHoldEnabled // a version that never had one gives an error
 }
 
 func (h history) size() (bytes int64) {

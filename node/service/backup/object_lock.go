@@ -34,6 +34,8 @@ type lockAttempt struct {
 	failure     error
 	// inspected is BackupLockStatus.Inspected at the failure. A later inspection on any node ends the failure.
 	inspected time.Time
+	// notFreed is why the last inspection has freed no space. A later expiry on any node ends it, and a backup does not.
+	notFreed error
 }
 
 // lockAttempts holds a lockAttempt for each target name.
@@ -183,6 +185,8 @@ func lockProblem(p records.BackupTarget, status records.BackupLockStatus, attemp
 		return fmt.Sprintf("its locks end on %s, and cannot be set or renewed: %s", localtime.Format(status.Until), oneLine(attempt.failure))
 	case status.Damage != "" && status.Node == node:
 		return "its earlier contents are kept locked, because it is damaged: " + status.Damage
+	case attempt.notFreed != nil && status.Expired.Before(attempt.began):
+		return oneLine(attempt.notFreed)
 	}
 	return ""
 }
@@ -236,7 +240,12 @@ func (rn *Runner) inspectIfDue(ctx context.Context, p records.BackupTarget, now 
 		attempts.update(p.Name, func(a *lockAttempt) { a.isRequested, a.began = false, now })
 		_, failure := rn.maintainer.inspectLocks(ctx, p, now.Sub(status.Expired).Abs() >= pruneInterval)
 		status, err = rn.catalog.lockStatus(p)
-		attempts.update(p.Name, func(a *lockAttempt) { a.failure, a.inspected = failure, status.Inspected })
+		attempts.update(p.Name, func(a *lockAttempt) {
+			a.failure, a.inspected, a.notFreed = failure, status.Inspected, nil
+			if errors.Is(failure, repository.ErrNotFreed) { // the locks were renewed
+				a.failure, a.notFreed = nil, failure
+			}
+		})
 	}
 	return lockProblem(p, status, attempts.get(p.Name), rn.Node, now), cmp.Or(err, ctx.Err())
 }

@@ -235,6 +235,9 @@ func TestLockDecisions(t *testing.T) {
 		"a failure is not retried at once": !isInspectionDue(lasting, lockAttempt{began: now}, 0, now),
 		"a future date delays nothing":     isInspectionDue(lasting, lockAttempt{began: now}, 0, now.AddDate(-1, 0, 0)),
 
+		"a full bucket is foreseen": lockProblem(p, lasting, lockAttempt{began: now, notFreed: repository.ErrNotFreed}, "a", now) != "",
+		"until a node frees space":  lockProblem(p, records.BackupLockStatus{Expired: now}, lockAttempt{began: inspected, notFreed: repository.ErrNotFreed}, "a", now) == "",
+
 		"an outage is borne":           lockProblem(p, lasting, outage, "a", now) == "",
 		"until the locks are short":    lockProblem(p, short, outage, "a", now) != "",
 		"a refusal is not":             lockProblem(p, lasting, lockAttempt{failure: errors.New("denied"), inspected: inspected}, "a", now) != "",
