@@ -5,11 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/minio/minio-go/v7"
+
+	"vmctl/vm/wait"
 )
 
 // LockedBucket is a Backend that protects its files with S3 object lock in compliance mode. Remove only hides a file.
@@ -92,8 +95,8 @@ const (
 	probeLock = 10 * time.Minute
 )
 
-// CheckEnforced locks a small file as Put and Renew do, and fails if the server then lets it be deleted. It creates the bucket
-// if necessary.
+// CheckEnforced locks a small file as Put and Renew do, and fails if the server then lets it be deleted, or changes its date.
+// It creates the bucket if necessary.
 func (b *LockedBucket) CheckEnforced(ctx context.Context) error {
 	err := b.InitLayout(ctx, nil)
 	if err != nil {
@@ -117,6 +120,12 @@ func (b *LockedBucket) probe(ctx context.Context, until time.Time) error {
 		return err
 	}
 	v := version{name: probeFile, id: id}
+	uploaded, err := b.dateOf(ctx, v)
+	if err != nil {
+		return err
+	}
+
+	wait.Sleep(ctx, time.Second) // versions may be dated to the second
 	err = b.extend(ctx, v, until)
 	if err != nil {
 		return err
@@ -134,11 +143,23 @@ func (b *LockedBucket) probe(ctx context.Context, until time.Time) error {
 		return err
 	}
 
-	_, err = b.histories(ctx, probeFile)
+	dated, err := b.dateOf(ctx, v)
 	if err != nil {
 		return err
 	}
+	if dated.Sub(uploaded) >= time.Second {
+		return fmt.Errorf("%s dates a file anew when its lock is extended, so it cannot be read as of an earlier time", b)
+	}
 	return b.Remove(ctx, probeFile)
+}
+
+// HasHeldSnapshots reports whether the bucket has a version of a snapshot's record, even a deleted one.
+func (b *LockedBucket) HasHeldSnapshots(ctx context.Context) (bool, error) {
+	histories, err := b.histories(ctx, snapshotsDir)
+	if errors.Is(err, errNoBucket) {
+		return false, nil
+	}
+	return slices.ContainsFunc(histories, func(h history) bool { return len(h.contents()) > 0 }), err
 }
 
 // extend makes a version's lock last until at least that time.

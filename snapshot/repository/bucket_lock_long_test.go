@@ -64,6 +64,8 @@ func TestObjectLockOnRealS3Server(t *testing.T) {
 	before := time.Now()
 	wait.Sleep(ctx, time.Second)
 
+	got(s.bucket(t).WithLock(2*period).Renew(ctx, LockState{}, false))(t) // it must not move the files out of the past
+
 	all := len(got(s3test.Versions(ctx, s.URL, s.name))(t))
 	if kept := got(s3test.Destroy(ctx, s.URL, s.name))(t); kept == 0 || kept == all {
 		t.Fatalf("the server has kept %d of %d versions, want just the locked ones", kept, all)

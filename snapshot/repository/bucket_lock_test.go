@@ -30,7 +30,10 @@ type lockSite struct {
 }
 
 func newLockSite(t *testing.T) *lockSite {
-	fake := s3test.NewFake(time.Date(2027, 1, 6, 12, 0, 0, 0, time.UTC))
+	return newLockSiteIn(t, s3test.NewFake(time.Date(2027, 1, 6, 12, 0, 0, 0, time.UTC)))
+}
+
+func newLockSiteIn(t *testing.T, fake *s3test.Fake) *lockSite {
 	s := &lockSite{s3Server: serveS3(t, s3test.Bucket, fake), t: t, fake: fake, options: Options{Key: []byte("key"), MaintainCatalog: true}}
 	s.locked = s.plain().WithLock(testPeriod)
 	s.r = got(Init(t.Context(), s.locked, s.options))(t)

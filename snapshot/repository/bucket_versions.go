@@ -74,6 +74,7 @@ func (b *S3Backend) histories(ctx context.Context, prefix string) ([]history, er
 		return nil, err
 	}
 
+	restoreUploadTimes(byName)
 	for _, h := range byName {
 		slices.Reverse(h)
 		slices.SortStableFunc(h, compareVersions)

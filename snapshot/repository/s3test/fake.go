@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"net/http"
 	"slices"
 	"strconv"
@@ -32,6 +33,9 @@ type Faults struct {
 	IgnoresLocks    bool // it stores locks, but deletes all the same
 	ForgetsLocks    bool // it accepts locks, but stores none
 	DeniesLocks     bool // the access key may not set locks
+
+	Redates       bool // a change of a lock takes a second, and dates the version anew
+	HasSeaweedIDs bool // a version's ID tells when it was uploaded
 
 	// Governs is the bucket's default retention in governance mode. As at MinIO, only a bypass changes that mode.
 	Governs      time.Duration
@@ -99,6 +103,9 @@ func (f *Fake) add(kind, key string, data []byte) *fakeVersion {
 	v := &fakeVersion{
 		XMLName: xml.Name{Local: kind}, Key: key, ID: strconv.Itoa(f.versions), LastModified: f.now,
 		ETag: fmt.Sprintf(`"%x"`, md5.Sum(data)), Size: len(data), data: data,
+	}
+	if f.faults.HasSeaweedIDs {
+		v.ID = fmt.Sprintf("%016x%016x", math.MaxInt64-f.now.UnixNano(), f.versions)
 	}
 	f.objects[key] = append(f.objects[key], v)
 	return v
@@ -222,8 +229,15 @@ func (f *Fake) lock(w http.ResponseWriter, v *fakeVersion, body []byte) {
 	isGoverned := v.isGoverned && v.lockedUntil.After(f.now)
 	if err != nil || isGoverned || f.faults.DeniesLocks || f.faults.LacksObjectLock || retention.RetainUntilDate.Before(v.lockedUntil) {
 		refuse(w, http.StatusForbidden, "AccessDenied")
-	} else if !f.faults.ForgetsLocks {
+		return
+	}
+
+	if !f.faults.ForgetsLocks {
 		v.lockedUntil, v.isGoverned = retention.RetainUntilDate, false
+	}
+	if f.faults.Redates {
+		f.now = f.now.Add(time.Second)
+		v.LastModified = f.now
 	}
 }
 
