@@ -42,7 +42,8 @@ func (d *DirectoryBackend) path(name string) (string, error) {
 	return filepath.Join(d.Path, name), nil
 }
 
-var errNoRepository = errors.New("has no repository")
+// ErrNoRepository is wrapped, beside ErrUnreachable, if a backend answers but has no header.
+var ErrNoRepository = errors.New("has no repository")
 
 // InitLayout creates the directories.
 func (d *DirectoryBackend) InitLayout(ctx context.Context, directories []string) error {
@@ -296,7 +297,7 @@ func (d *DirectoryBackend) translateError(err error) error {
 		return err
 	}
 	if !d.hasRepository() {
-		return fmt.Errorf("%w: %s %w; is the disk or share mounted?", ErrUnreachable, d.Path, errNoRepository)
+		return fmt.Errorf("%w: %s %w; is the disk or share mounted?", ErrUnreachable, d.Path, ErrNoRepository)
 	}
 	return fmt.Errorf("%w: %w", ErrNotFound, err)
 }

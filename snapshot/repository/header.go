@@ -137,8 +137,8 @@ func readHeader(ctx context.Context, backend Backend) (header, error) {
 		}
 	}
 	if errors.Is(err, ErrNotFound) {
-		return header{}, fmt.Errorf("%w: %s has no repository; is the disk or share mounted? "+
-			"A new backup target must be initialized first", ErrUnreachable, backend)
+		return header{}, fmt.Errorf("%w: %s %w; is the disk or share mounted? "+
+			"A new backup target must be initialized first", ErrUnreachable, backend, ErrNoRepository)
 	}
 	if err != nil && !errors.Is(err, ErrUnreachable) {
 		err = fmt.Errorf("read %s from %s: %w", headerFile, backend, err)

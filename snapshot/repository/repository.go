@@ -95,7 +95,7 @@ func Init(ctx context.Context, backend Backend, options Options) (*Repository, e
 	switch _, err := backend.Get(ctx, headerFile, 0, 1); {
 	case err == nil:
 		return nil, fmt.Errorf("%w in %s", ErrExists, backend)
-	case !errors.Is(err, ErrNotFound) && !errors.Is(err, errNoBucket) && !errors.Is(err, errNoRepository):
+	case !errors.Is(err, ErrNotFound) && !errors.Is(err, errNoBucket) && !errors.Is(err, ErrNoRepository):
 		return nil, err // an outage may hide a header, whose key would be lost
 	}
 	directories := []string{indexDir, snapshotsDir, workDir}

@@ -117,6 +117,20 @@ func withQuota(p records.BackupTarget, backend repository.Backend) repository.Ba
 }
 
 func (rp *Repositories) load(ctx context.Context, p records.BackupTarget) (cachedRepository, error) {
+	cached, err := rp.reuseOrOpen(ctx, p)
+	if p.Lock > 0 && errors.Is(err, repository.ErrNoRepository) {
+		return cached, fmt.Errorf("%w: the repository in %s has been deleted; %s", repository.ErrUnreachable, p.URL, deletedAdvice(p))
+	}
+	return cached, err
+}
+
+// deletedAdvice says how to get at the locked backups of a deleted repository.
+func deletedAdvice(p records.BackupTarget) string {
+	return fmt.Sprintf("to restore its backups, run `vmctl backup target add before %s --as-of TIME --key-file FILE --credentials FILE` "+
+		"with a time before that, and use another prefix for new ones", p.URL)
+}
+
+func (rp *Repositories) reuseOrOpen(ctx context.Context, p records.BackupTarget) (cachedRepository, error) {
 	p = rp.withCurrentKeys(p)
 	rp.mu.Lock()
 	cached := rp.open[p.Name]
@@ -138,7 +152,7 @@ func (rp *Repositories) load(ctx context.Context, p records.BackupTarget) (cache
 	backend = withQuota(p, backend)
 	r, key, err := rp.openByAnyKey(ctx, p, backend)
 	if errors.Is(err, repository.ErrWrongKey) && rp.withCurrentKeys(p) != p {
-		return rp.load(ctx, p)
+		return rp.reuseOrOpen(ctx, p)
 	}
 	if err != nil {
 		return cachedRepository{}, err
@@ -219,36 +233,40 @@ func (rp *Repositories) openOrInit(ctx context.Context, p *records.BackupTarget,
 	if err != nil {
 		return false, err
 	}
+	limited := withQuota(*p, backend)
 	options := rp.options(ctx, p.Key)
-	r, err := repository.Open(ctx, withQuota(*p, backend), options)
+	r, err := repository.Open(ctx, limited, options)
 	if normalized := cmp.Or(normalizeKey(p.Key), strings.TrimSpace(p.Key)); errors.Is(err, repository.ErrWrongKey) && normalized != "" {
 		options.Key = []byte(normalized)
-		if repo, failed := repository.Open(ctx, withQuota(*p, backend), options); failed == nil {
+		if repo, failed := repository.Open(ctx, limited, options); failed == nil {
 			p.Key, r, err = normalized, repo, nil
 		}
 	}
 	keyInUse := p.Key
 	if errors.Is(err, repository.ErrWrongKey) && anyKey {
-		r, keyInUse, err = rp.openByAnyKey(ctx, *p, withQuota(*p, backend))
+		r, keyInUse, err = rp.openByAnyKey(ctx, *p, limited)
 	}
 	if errors.Is(err, repository.ErrWrongKey) && anyKey {
-		r, keyInUse, err = rp.openByRetiredKey(ctx, p, withQuota(*p, backend), err)
+		r, keyInUse, err = rp.openByRetiredKey(ctx, p, limited, err)
 	}
 	if errors.Is(err, repository.ErrUnreachable) && !backupconfig.IsPast(p.URL) {
-		if err := checkEmpty(ctx, backend); err != nil || dryRun {
+		if err := checkEmpty(ctx, backend); err != nil {
+			return false, err
+		}
+		if err := checkNoneDeleted(ctx, *p, backend); err != nil || dryRun {
 			return false, err
 		}
 		if p.Key == "" {
 			p.Key = repository.NewKey()
 		}
 		options.Key, keyInUse = []byte(p.Key), p.Key
-		created, backend = true, withQuota(*p, backend)
-		r, err = repository.Init(ctx, backend, options)
+		created = true
+		r, err = repository.Init(ctx, limited, options)
 	}
 	if err != nil || dryRun {
 		return false, err
 	}
-	_, err = rp.add(ctx, *p, backend, r, keyInUse)
+	_, err = rp.add(ctx, *p, limited, r, keyInUse)
 	return created, err
 }
 
@@ -297,6 +315,21 @@ func checkEmpty(ctx context.Context, backend repository.Backend) error {
 		}
 	}
 	return nil
+}
+
+// checkNoneDeleted keeps a new repository from replacing a locked one that was deleted. The new one would miss nothing, so the alarm
+// would end, and the locks of the former backups too.
+func checkNoneDeleted(ctx context.Context, p records.BackupTarget, backend repository.Backend) error {
+	bucket, isLocked := backend.(*repository.LockedBucket)
+	if !isLocked {
+		return nil
+	}
+
+	hasHeld, err := bucket.HasHeldSnapshots(ctx)
+	if err != nil || !hasHeld {
+		return err
+	}
+	return api.Errorf(api.Unsafe, "the repository in %s has been deleted, and a new one would end the locks of its backups; %s", p.URL, deletedAdvice(p))
 }
 
 // targetError converts an error from a backup target into an API error with a hint.

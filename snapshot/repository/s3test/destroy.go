@@ -55,6 +55,26 @@ func Destroy(ctx context.Context, serverURL, bucket string) (kept int, _ error) 
 	return kept, nil
 }
 
+// HideAll deletes every file as an ordinary client does, which leaves its versions behind a delete marker.
+func HideAll(ctx context.Context, serverURL, bucket string) error {
+	client, err := clientOf(serverURL)
+	if err != nil {
+		return err
+	}
+	versions, err := Versions(ctx, serverURL, bucket)
+	if err != nil {
+		return err
+	}
+
+	for _, v := range versions {
+		err := client.RemoveObject(ctx, bucket, v.Key, minio.RemoveObjectOptions{})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func clientOf(serverURL string) (*minio.Client, error) {
 	options := &minio.Options{Creds: credentials.NewStaticV4(AccessKey, SecretKey, ""), Region: Region, MaxRetries: 1}
 	return minio.New(strings.TrimPrefix(serverURL, "http://"), options)
