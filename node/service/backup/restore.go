@@ -57,6 +57,11 @@ func (rs *Restorer) RestoreBackup(ctx context.Context, guestName string, o api.B
 			return work, err
 		}
 	}
+	if o.ID == "" && o.Origin == "" {
+		if err := rs.targets.checkNoStandIn(ctx, found, o.Place); err != nil {
+			return work, err
+		}
+	}
 
 	release := rs.targets.downloads.hold(found.VM)
 	defer func() { release(err) }()
