@@ -221,9 +221,10 @@ func (m *Members) witnessAddr(id string) witnessAddr {
 	return known
 }
 
-// SetWitness stores a witness at the address that the user has given.
+// SetWitness stores a witness at the address that the user has given. That counts as working until a connection fails, or else the
+// other nodes would bring the former address back for as long as it works too.
 func (m *Members) SetWitness(w Witness) error {
-	m.witnessAddrs.Delete(w.ID)
+	m.witnessAddrs.Store(w.ID, witnessAddr{working: w.Addr})
 	return m.AddWitnesses([]Witness{w})
 }
 

@@ -52,6 +52,14 @@ func TestChangeTheAddresses(t *testing.T) {
 			listenInNewSubnet(host)
 			watch()
 		}
+		for _, host := range s.Agents {
+			if out := clitest.MustRun(host, "vmctl cluster status"); strings.Contains(out, " w:7441") {
+				t.Errorf("%s lists the old address of the witness: %s", host.Node, out)
+			}
+			if out := clitest.MustRun(host, "vmctl events --nodes local"); strings.Count(out, "setting-merged") > 1 {
+				t.Errorf("the address of the witness keeps changing on %s: %s", host.Node, out)
+			}
+		}
 		s.SetSubnets("new")
 		watch()
 
