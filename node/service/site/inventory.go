@@ -155,6 +155,19 @@ func describeLink(nic specs.NIC, links map[string]specs.Link) string {
 	return text
 }
 
+// presentIn returns the items that a host has, although its own inventory lacks them while it knows of no guest or target that uses them.
+func (list inventory) presentIn(f facts) (present inventory) {
+	for _, i := range list {
+		_, isLink := f.links[i.Name]
+		_, isLabel := f.labels[i.Name]
+		isMounted := describeMount(i.Name, f.mounts) != ""
+		if (i.Kind == kindLink && isLink) || (i.Kind == kindLabel && isLabel) || (i.Kind == kindMount && isMounted) {
+			present = append(present, i)
+		}
+	}
+	return present
+}
+
 // without returns the items that another host lacks.
 func (list inventory) without(other inventory) inventory {
 	return slices.DeleteFunc(slices.Clone(list), func(i item) bool { return slices.ContainsFunc(other, i.is) })

@@ -39,6 +39,14 @@ func TestInventory(t *testing.T) {
 		}
 	}
 
+	joining := facts{links: healthy.links, mounts: healthy.mounts, labels: healthy.labels}
+	if lacks := had.without(had.presentIn(joining)); len(lacks) != 1 || lacks[0].Kind != kindPool {
+		t.Errorf("a host that knows no guest yet lacks: %v", lacks)
+	}
+	if present := had.presentIn(facts{}); len(present) > 0 {
+		t.Errorf("a host without anything has: %v", present)
+	}
+
 	bare := facts{guests: healthy.guests, backupDirs: healthy.backupDirs, links: healthy.links}
 	if lacks := had.without(takeInventory(bare, nil)); len(lacks) != 3 || strings.Contains(lacks.String(), "br0") {
 		t.Errorf("a host with only the bridge lacks: %v", lacks)

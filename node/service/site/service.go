@@ -115,7 +115,7 @@ func (s *Service) isGone(host hostRecord) bool {
 // publish stores this host's record, and its consequences for the hosts that are gone, also in others. It returns what this host
 // lacks of its predecessors.
 func (s *Service) publish(published *hostRecord, others []hostRecord) (lacking inventory, _ error) {
-	own, err := s.describeSelf(published)
+	own, present, err := s.describeSelf(published)
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +127,9 @@ func (s *Service) publish(published *hostRecord, others []hostRecord) (lacking i
 			continue
 		}
 
-		others[i] = afterHost(host, own, hasChanged, time.Now())
+		equipped := own
+		equipped.Inventory = slices.Concat(own.Inventory, host.Inventory.presentIn(present))
+		others[i] = afterHost(host, equipped, hasChanged, time.Now())
 		err := s.store(&host, others[i])
 		if err != nil {
 			return nil, err
@@ -135,7 +137,7 @@ func (s *Service) publish(published *hostRecord, others []hostRecord) (lacking i
 
 		s.reportEndedTargets(host, others[i], own)
 		if host.Node == s.Node {
-			lacking = append(lacking, others[i].Inventory.without(own.Inventory).without(lacking)...)
+			lacking = append(lacking, others[i].Inventory.without(equipped.Inventory).without(lacking)...)
 		}
 	}
 	return lacking, s.store(published, own)
@@ -187,7 +189,7 @@ func (s *Service) store(old *hostRecord, next hostRecord) error {
 	return s.settings.hosts.Set(next.key(), &next)
 }
 
-func (s *Service) describeSelf(published *hostRecord) (hostRecord, error) {
+func (s *Service) describeSelf(published *hostRecord) (hostRecord, facts, error) {
 	var previous hostRecord
 	if published != nil {
 		previous = *published
@@ -199,7 +201,7 @@ func (s *Service) describeSelf(published *hostRecord) (hostRecord, error) {
 	backupDirs, backupsErr := s.deps.BackupDirs()
 	err := errors.Join(consoleErr, disabledErr, mountsErr, backupsErr)
 	if err != nil {
-		return hostRecord{}, err
+		return hostRecord{}, facts{}, err
 	}
 
 	file := s.settings.file
@@ -215,7 +217,7 @@ func (s *Service) describeSelf(published *hostRecord) (hostRecord, error) {
 		Node: s.Node, ID: s.settings.identity.ID, Since: s.settings.identity.Since,
 		Notify: file.Notify.WithFileContents(previous.Notify), Thresholds: file.Thresholds, Console: console,
 		Inventory: takeInventory(f, previous.Inventory), IsConsoleOff: console == nil && (isDisabled || s.settings.identity.KeepsConsoleOff),
-	}, nil
+	}, f, nil
 }
 
 // unusableTargets describes the other hosts' targets that need a program or a local server that this host lacks.

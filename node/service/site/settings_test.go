@@ -374,6 +374,26 @@ func TestReplaceAServer(t *testing.T) {
 	})
 }
 
+func TestReplacementIsNotToldOfALinkThatItHas(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		tap := specs.Offer{Links: map[string]specs.Link{"tap0": {}}}
+		s.B.Peers.SetOffer(tap)
+		spec := agenttest.Spec("print", specs.ProtectNone)
+		spec.NICs = []specs.NIC{{Type: specs.NICTap, Tap: "tap0"}}
+		s.B.MustRun(spec)
+		settle()
+
+		removeDead(s, s.B, s.A)
+		clitest.MustRun(s.A, "vmctl vm rm print --force")
+		join(s.B, s.A)
+		s.B.Peers.SetOffer(tap)
+		settle()
+		if text := alarmText(s.B, "host-incomplete"); text != "" {
+			t.Errorf("the alarm says: %s", text)
+		}
+	})
+}
+
 // wantProtected checks that the site is protected, and has no alarm.
 func wantProtected(s *agenttest.Site) {
 	s.T.Helper()
