@@ -79,7 +79,9 @@ func targetRekey(c *cli.Context) error {
 	}
 	printWarnings(c, target.Warnings...)
 	defer fmt.Fprintf(c.App.ErrWriter, "\n%s\n\n%s\n", rekeyLimits, ifElse(strings.HasPrefix(target.URL, "s3:"),
-		"In a versioned bucket, delete the old versions of vmctl-repository and vmctl-repository.copy.\nKeep the old key for copies of the bucket.",
+		"In a versioned bucket, delete the old versions of vmctl-repository and vmctl-repository.copy.\n"+
+			"Object lock prevents that, so after a theft a locked bucket needs a new target.\n"+
+			"Keep the old key for copies of the bucket, and for --as-of an earlier time.",
 		"Rotated disks, copies and file system snapshots still have the old key. Keep it for them."))
 	return printResult(c, target, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "backup target %s now opens only with the new key%s\n",
