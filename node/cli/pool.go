@@ -30,7 +30,7 @@ func poolCommand() *cli.Command {
 				&cli.BoolFlag{Name: "default", Usage: "create disks and replicas that name no pool in this one", DisableDefaultText: true},
 				&cli.BoolFlag{Name: "shared", Usage: "keep one copy of each disk, which all hosts use", DisableDefaultText: true},
 				&cli.BoolFlag{Name: "replace", Usage: "accept new, empty storage at a pool's path, or a copy at a new path", DisableDefaultText: true},
-				switchFlag("force", "accept storage in the host's memory, or with 4 KiB sectors"),
+				switchFlag("force", "accept storage in the host's memory, with 4 KiB sectors, or without its former mount"),
 			},
 			Action: poolAdd,
 		},

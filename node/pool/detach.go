@@ -1,6 +1,8 @@
 package pool
 
 import (
+	"cmp"
+
 	"vmctl/node/model"
 	"vmctl/vm/specs"
 )
@@ -27,7 +29,7 @@ func (m *Manager) Detach(name string) error {
 		return model.Errorf(model.Usage, "detach pool %s: it is shared, so this node keeps no replicas open in it", name)
 	}
 
-	pool.IsDetached = true
+	pool.IsDetached, pool.Mountpoint = true, cmp.Or(pool.Mountpoint, mountpointOf(pool))
 	err := m.definitions.Set(name, &pool)
 	if err != nil {
 		return err

@@ -100,7 +100,7 @@ func (m *Manager) setPaths(name, path, movedFrom string) error {
 	if !exists {
 		return m.unknown(name)
 	}
-	pool.Path, pool.MovedFrom = path, movedFrom
+	pool.Path, pool.MovedFrom, pool.Mountpoint = path, movedFrom, ""
 	return errors.Join(m.definitions.Set(name, &pool), m.load())
 }
 

@@ -43,6 +43,8 @@ type definition struct {
 	MovedFrom string `msgpack:"moved_from,omitempty"`
 	// IsDetached is set while the user works on the storage.
 	IsDetached bool `msgpack:"detached,omitempty"`
+	// Mountpoint is where the file system of a directory was mounted when the pool was added or detached.
+	Mountpoint string `msgpack:"mountpoint,omitempty"`
 }
 
 func (d definition) location() string { return cmp.Or(d.Kind, "dir") + ":" + d.Path }
@@ -245,6 +247,7 @@ type Options struct {
 	Shared  bool // all hosts use the same copy of each disk; implied for RBD
 	// Replace accepts the storage that is at the location of an existing pool now, although it has another ID.
 	Replace bool
+	Force   bool // Replace also accepts the directory on which the pool's drive was mounted
 }
 
 // Check makes the checks of Add that write nothing to the storage. It returns the canonical location, and whether the
@@ -283,6 +286,11 @@ func (m *Manager) Add(ctx context.Context, name, location string, options Option
 		return model.Errorf(model.Conflict, "add pool %s: %v", name, err)
 	}
 	existing, exists := pools[name]
+	if options.Replace && !options.Force {
+		if err := checkStillMounted(name, existing, pool); err != nil {
+			return err
+		}
+	}
 	if existing.IsDetached && !options.Replace {
 		attached := existing
 		attached.IsDetached = false
@@ -303,6 +311,7 @@ func (m *Manager) Add(ctx context.Context, name, location string, options Option
 					WithHint("If that pool has moved, run `vmctl pool add %s %s`.", other, pool.location())
 			}
 		}
+		pool.Mountpoint = mountpointOf(pool)
 		if err := m.definitions.Set(name, &pool); err != nil {
 			return err
 		}

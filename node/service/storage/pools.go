@@ -90,7 +90,7 @@ func (s *Service) AddPool(ctx context.Context, options api.PoolOptions) (api.Poo
 		location, shared, err := s.pools.Check(ctx, options.Name, options.Location, pool.Options{Shared: options.Shared, Replace: options.Replace})
 		return api.Pool{Name: options.Name, Node: s.Node, Location: location, Shared: shared, Default: options.Default}, err
 	}
-	settings := pool.Options{Default: options.Default, Shared: options.Shared, Replace: options.Replace}
+	settings := pool.Options{Default: options.Default, Shared: options.Shared, Replace: options.Replace, Force: options.Force}
 	wasDetached := s.pools.IsDetached(options.Name)
 	isMoved, leftBehind, err := s.movePool(ctx, options)
 	if err != nil {
