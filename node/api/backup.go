@@ -50,6 +50,10 @@ type BackupPlan struct {
 	WasOff bool `json:"was_off,omitempty"`
 	// NextRuns is set in the response to a new schedule.
 	NextRuns *[]Time `json:"next_runs,omitempty"`
+	// IfAbsent, in a request, refuses to replace a plan.
+	IfAbsent bool `json:"if_absent,omitempty"`
+	// Warning is set in a response if the change may not do what its author expects.
+	Warning string `json:"warning,omitempty"`
 }
 
 // BackupRetention is a retention policy: how many of a guest's latest, hourly, daily, weekly, monthly
@@ -79,6 +83,7 @@ type BackupTargetOptions struct {
 
 	LimitBytes int64 `json:"limit_bytes,omitempty"` // quota for backups on the target; 0 means unlimited
 	DryRun     bool  `json:"dry_run,omitempty"`     // check the location and the key, and change nothing
+	IfAbsent   bool  `json:"if_absent,omitempty"`   // refuse to change a target that exists
 	Force      bool  `json:"-"`                     // accept a directory in memory; see Client.Force
 }
 
@@ -113,6 +118,7 @@ type BackupList struct {
 	Away    map[string]string `json:"away,omitempty"`
 
 	Warnings []string `json:"warnings,omitempty"` // warnings about missing backups
+	Places   []string `json:"places,omitempty"`   // the names of all targets
 }
 
 // BackupProgress is the progress or result of a backup operation. Its Phase is one of the phases of a

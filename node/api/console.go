@@ -55,6 +55,12 @@ type Account struct {
 	Expires *Time       `json:"expires,omitempty"`
 	// Secret holds the user's password in a request, and the new token in a response.
 	Secret string `json:"secret,omitempty"`
+	// KeepPassword changes an existing user without a new password.
+	KeepPassword bool `json:"keep_password,omitempty"`
+	// IfAbsent refuses to replace an account.
+	IfAbsent bool `json:"if_absent,omitempty"`
+	// ChangedBy is the account that makes the request. Clients do not send it.
+	ChangedBy string `json:"-"`
 	// TOTP is set in a response if the user has a second factor.
 	TOTP bool `json:"totp,omitempty"`
 	// ChangeTOTP changes the second factor, which otherwise stays. With it, an existing user needs no new password.
@@ -87,12 +93,22 @@ func (b *Backend) listAccounts(request) ([]Account, error) {
 	return b.Access.Accounts()
 }
 
-func (b *Backend) setAccount(_ request, in Account) (Account, error) {
+// callingAccount returns "" for a call that has not come through the web console.
+func (r request) callingAccount() string {
+	caller := ClaimedCaller(r.Header)
+	if caller.Role == "" {
+		return ""
+	}
+	return caller.User
+}
+
+func (b *Backend) setAccount(r request, in Account) (Account, error) {
+	in.ChangedBy = r.callingAccount()
 	return b.Access.SetAccount(in)
 }
 
 func (b *Backend) removeAccount(r request) (empty, error) {
-	return empty{}, b.Access.RemoveAccount(r.PathValue("name"))
+	return empty{}, b.Access.RemoveAccount(r.PathValue("name"), r.callingAccount())
 }
 
 // AccessClient is the client for the web console and account API.

@@ -30,6 +30,8 @@ type HostDeviceOptions struct {
 	On     map[string]string `json:"on"`              // location by node name; an empty one removes the mapping
 	Force  bool              `json:"force,omitempty"` // accept a device that is not plugged in
 	DryRun bool              `json:"dry_run,omitempty"`
+	// IfAbsent refuses to change a device that exists.
+	IfAbsent bool `json:"if_absent,omitempty"`
 }
 
 // DeviceScan lists the hardware that is plugged into the nodes.

@@ -44,7 +44,7 @@ func Routes() []Route {
 		{"DELETE /v1/services/{name}", Administer, "remove a service", "", returnsJSON((*Backend).removeService)},
 
 		// This node
-		{"POST /v1/node/maintenance", Operate, "drain this node, or return it to service", "", exchangesJSON((*Backend).setMaintenance)},
+		{"POST /v1/node/maintenance", Operate, "start or end maintenance; its start drains this node", "", exchangesJSON((*Backend).setMaintenance)},
 		{"POST /v1/node/drain-replicas", Operate, "drain this node of its guests and its replicas", "", returnsJSON((*Backend).drainWithReplicas)},
 		{"GET /v1/node/emptying", Look, "show the progress of a drain", "", returnsJSON((*Backend).showDrain)},
 		{"POST /v1/node/shutdown", Administer, "drain this node and stop its agent", "", returnsJSON((*Backend).shutDown)},
@@ -54,9 +54,9 @@ func Routes() []Route {
 
 		// Storage pools
 		{"GET /v1/pools", Look, "list the storage pools of all nodes", "", returnsJSON((*Backend).listPools)},
-		{"POST /v1/pools", Administer, "map a storage pool on this node", "force?", exchangesJSON((*Backend).addPool)},
+		{"POST /v1/pools", Administer, "add a storage pool; only on this node", "force?", exchangesJSON((*Backend).addPool)},
 		{"POST /v1/pools/detach", Administer, "close this node's replicas in a storage pool", "name", returnsJSON((*Backend).detachPool)},
-		{"DELETE /v1/pools", Administer, "remove this node's mapping of a storage pool", "name", returnsJSON((*Backend).removePool)},
+		{"DELETE /v1/pools", Administer, "remove a storage pool; only on this node", "name", returnsJSON((*Backend).removePool)},
 
 		// Cluster membership and quorum
 		{"GET /v1/cluster", Look, "show the cluster", "", returnsJSON((*Backend).showCluster)},
@@ -82,10 +82,10 @@ func Routes() []Route {
 		{"DELETE /v1/witness", Administer, "remove the witness", "", returnsJSON((*Backend).removeWitness)},
 
 		// Web console and accounts
-		{"PUT /v1/console", Administer, "enable the web console and return a login link", "", exchangesJSON((*Backend).enableWebConsole)},
+		{"PUT /v1/console", Administer, "enable the web console; the response has a login link", "", exchangesJSON((*Backend).enableWebConsole)},
 		{"DELETE /v1/console", Administer, "disable the web console", "", returnsJSON((*Backend).disableWebConsole)},
 		{"GET /v1/accounts", Administer, "list users and tokens", "", returnsJSON((*Backend).listAccounts)},
-		{"POST /v1/accounts", Administer, "create or replace a user or token", "", exchangesJSON((*Backend).setAccount)},
+		{"POST /v1/accounts", Administer, "save a user or token; it replaces one of the same name", "", exchangesJSON((*Backend).setAccount)},
 		{"DELETE /v1/accounts/{name}", Administer, "remove a user or token", "", returnsJSON((*Backend).removeAccount)},
 		{"GET /v1/console/sso", Administer, "show the settings of single sign-on", "", returnsJSON((*Backend).showSSO)},
 		{"PUT /v1/console/sso", Administer, "set up single sign-on", "", exchangesJSON((*Backend).setSSO)},
@@ -95,13 +95,14 @@ func Routes() []Route {
 		{"GET /v1/vms", Look, "list guests", "offset limit", returnsJSON((*Backend).listVMs)},
 		{"POST /v1/vms", Administer, "create a guest", "force?", parsing[specs.Spec](returnsJSON((*Backend).createVM))},
 		{"GET /v1/vms/{vm}", Look, "show a guest", "", onOwner(returnsJSON((*Backend).showVM))},
-		{"PATCH /v1/vms/{vm}", Administer, "update the given spec fields; lists are replaced entirely", "force?",
+		{"PATCH /v1/vms/{vm}", Administer, "change the settings; only the given spec fields change, and lists are replaced entirely", "force?",
 			onOwner(parsing[specs.Spec](returnsJSON((*Backend).updateVM)))},
 		{"DELETE /v1/vms/{vm}", Administer, "remove a guest with its disks", "force?", onOwner(returnsJSON((*Backend).removeVM))},
 		{"POST /v1/vms/{vm}/start", Operate, "start a guest", "force?", onOwner(returnsJSON(lifecycle(Start)))},
 		{"POST /v1/vms/{vm}/stop", Operate, "shut a guest down", "timeout", onOwner(returnsJSON(lifecycle(Stop)))},
-		{"POST /v1/vms/{vm}/reboot", Operate, "shut a guest down, make its pending changes and start it", "timeout", onOwner(returnsJSON(lifecycle(Reboot)))},
-		{"POST /v1/vms/{vm}/kill", Operate, "power a guest off", "", onOwner(returnsJSON(lifecycle(Kill)))},
+		{"POST /v1/vms/{vm}/reboot", Operate, "reboot a guest; it is shut down, and starts with its pending changes", "timeout",
+			onOwner(returnsJSON(lifecycle(Reboot)))},
+		{"POST /v1/vms/{vm}/kill", Operate, "force a guest off", "", onOwner(returnsJSON(lifecycle(Kill)))},
 		{"POST /v1/vms/{vm}/reset", Operate, "reset a guest", "", onOwner(returnsJSON(lifecycle(Reset)))},
 		{"POST /v1/vms/{vm}/pause", Operate, "pause a guest", "", onOwner(returnsJSON(lifecycle(Pause)))},
 		{"POST /v1/vms/{vm}/unpause", Operate, "resume a paused guest", "", onOwner(returnsJSON(lifecycle(Unpause)))},
@@ -125,7 +126,7 @@ func Routes() []Route {
 		{"POST /v1/vms/{vm}/disks", Administer, "add a disk", "force?", onOwner(parsing[specs.Disk](returnsJSON((*Backend).addDisk)))},
 		{"DELETE /v1/vms/{vm}/disks/{disk}", Administer, "remove a disk", "delete?", onOwner(returnsJSON((*Backend).removeDisk))},
 		{"POST /v1/vms/{vm}/disks/{disk}/resize", Administer, "enlarge a disk", "force?", onOwner(exchangesJSON((*Backend).resizeDisk))},
-		{"POST /v1/vms/{vm}/disks/{disk}/move", Administer, "relocate a disk", "", onOwner(reportsProgress((*Backend).moveDisk))},
+		{"POST /v1/vms/{vm}/disks/{disk}/move", Administer, "move a disk", "", onOwner(reportsProgress((*Backend).moveDisk))},
 		{"POST /v1/vms/{vm}/nics", Administer, "add a NIC", "force?", onOwner(parsing[specs.NIC](returnsJSON((*Backend).addNIC)))},
 		{"DELETE /v1/vms/{vm}/nics/{nic}", Administer, "remove a NIC", "", onOwner(returnsJSON((*Backend).removeNIC))},
 		{"POST /v1/vms/{vm}/tune", Administer, "tune a guest through its guest agent", "dry_run?", onOwner(returnsJSON((*Backend).tune))},
@@ -155,8 +156,8 @@ func Routes() []Route {
 		{"POST /v1/backup/replicas/{vm}", Administer, "back up a replica (internal, between nodes)", "", reportsProgress((*Backend).backUpReplica)},
 		{"GET /v1/backup/places", Administer, "list backup targets", "", returnsJSON((*Backend).listTargets)},
 		{"POST /v1/backup/places", Administer, "add a backup target", "force?", exchangesJSON((*Backend).addTarget)},
-		{"DELETE /v1/backup/places/{place}", Administer, "remove a backup target without deleting its data", "", returnsJSON((*Backend).removeTarget)},
-		{"PUT /v1/backup/places/{place}/plan", Administer, "set schedule and retention", "", exchangesJSON((*Backend).planBackups)},
+		{"DELETE /v1/backup/places/{place}", Administer, "remove a backup target; its data is not deleted", "", returnsJSON((*Backend).removeTarget)},
+		{"PUT /v1/backup/places/{place}/plan", Administer, "change a backup schedule; it includes the retention", "", exchangesJSON((*Backend).planBackups)},
 		{"POST /v1/backup/places/{place}/check", Administer, "check the integrity of a backup target", "", reportsProgress((*Backend).checkTarget)},
 		{"POST /v1/backup/places/{place}/prune", Administer, "remove old backups", "", reportsProgress((*Backend).pruneTarget)},
 		{"POST /v1/vms/{vm}/finish-restore", Administer, "complete an instant restore", "", onOwner(reportsProgress((*Backend).finishRestore))},
@@ -185,15 +186,15 @@ func Routes() []Route {
 		// Host devices
 		{"GET /v1/devices", Look, "list the mappings of host devices", "", returnsJSON((*Backend).listDevices)},
 		{"GET /v1/devices/scan", Administer, "list the hardware that is plugged into all nodes", "", returnsJSON((*Backend).scanDevices)},
-		{"POST /v1/devices", Administer, "map a host device", "", exchangesJSON((*Backend).addDevice)},
-		{"DELETE /v1/devices", Administer, "remove the mapping of a host device", "name", returnsJSON((*Backend).removeDevice)},
+		{"POST /v1/devices", Administer, "save a host device; it maps a name to hardware", "", exchangesJSON((*Backend).addDevice)},
+		{"DELETE /v1/devices", Administer, "remove a host device", "name", returnsJSON((*Backend).removeDevice)},
 
 		// Pending changes
-		{"PATCH /v1/vms/{vm}/pending", Administer, "change a guest now or at its next start", "force?",
+		{"PATCH /v1/vms/{vm}/pending", Administer, "change the settings; now or at the next start", "force?",
 			onOwner(parsing[specs.Spec](returnsJSON((*Backend).changeOrDefer)))},
-		{"POST /v1/vms/{vm}/pending/disks", Administer, "add a disk now or at the next start", "force?",
+		{"POST /v1/vms/{vm}/pending/disks", Administer, "add a disk; now or at the next start", "force?",
 			onOwner(parsing[specs.Disk](returnsJSON((*Backend).addDiskOrDefer)))},
-		{"POST /v1/vms/{vm}/pending/nics", Administer, "add a NIC now or at the next start", "force?",
+		{"POST /v1/vms/{vm}/pending/nics", Administer, "add a NIC; now or at the next start", "force?",
 			onOwner(parsing[specs.NIC](returnsJSON((*Backend).addNICOrDefer)))},
 		{"DELETE /v1/vms/{vm}/pending", Administer, "discard pending changes", "", onOwner(returnsJSON((*Backend).discardPending))},
 

@@ -239,8 +239,8 @@ type AccessManager interface {
 	Accounts() ([]Account, error)
 	// SetAccount creates an account, or replaces the account with the same name.
 	SetAccount(a Account) (Account, error)
-	// RemoveAccount removes the named user or token.
-	RemoveAccount(name string) error
+	// RemoveAccount removes the named user or token. changedBy is as in Account.
+	RemoveAccount(name, changedBy string) error
 	// SSO returns the settings without the client secret.
 	SSO() (SSO, error)
 	// SetSSO replaces the settings. A change ends the sessions that began under the previous ones.

@@ -55,6 +55,10 @@ type VM struct {
 	Health string `json:"health,omitempty"`
 	// Actions lists what the guest's state allows. A call can still be refused, as for the caller's role or a lack of memory.
 	Actions []string `json:"actions,omitempty"`
+	// Refusals says why start, migrate or remove is not among the Actions, unless the state makes that obvious.
+	Refusals map[string]string `json:"refusals,omitempty"`
+	// Created is when the guest was created or recreated in this cluster.
+	Created Time `json:"created,omitzero"`
 	// StopTimeoutSeconds is how long a stop or reboot waits for a guest that does not use its disks.
 	StopTimeoutSeconds float64 `json:"stop_timeout_seconds,omitempty"`
 	InDrill            bool    `json:"in_drill,omitempty"`

@@ -42,7 +42,7 @@ type GuestUsage struct {
 	Cards         []NICUsage  `json:"cards"`
 	// Dropped lists what the NICs' filters have dropped.
 	Dropped []DroppedFrames `json:"dropped,omitempty"`
-	// UptimeSeconds is the age of the guest's QEMU process, which a migration or a failover replaces.
+	// UptimeSeconds is the time since the guest last booted or was restored. It lasts through migrations, and failovers that resume.
 	UptimeSeconds float64 `json:"uptime_seconds,omitempty"`
 	// MemoryUsed is the fraction of guest memory that is in use, as reported by the guest agent.
 	MemoryUsed *float64 `json:"memory_used,omitempty"`

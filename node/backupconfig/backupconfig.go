@@ -75,7 +75,7 @@ var targetNamePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 // CheckTarget validates the name, URL and lock of a target without contacting it.
 func CheckTarget(o api.BackupTargetOptions) error {
 	if !targetNamePattern.MatchString(o.Name) {
-		return api.Errorf(api.Usage, "%q is not a valid target name: use up to 63 letters, digits, dots, dashes and underscores", o.Name)
+		return api.Errorf(api.Usage, "%q is not a valid target name: use up to 63 letters, digits, dots, dashes and underscores", o.Name).WithField("name")
 	}
 	_, err := NewBackend(records.BackupTarget{Name: o.Name, URL: o.URL, AccessKey: o.AccessKey, SecretKey: o.SecretKey, Region: o.Region})
 	if err != nil {
@@ -101,10 +101,30 @@ func CheckPlan(plan api.BackupPlan) error {
 			err = fmt.Errorf("schedule %q: that time is over and never recurs", plan.Schedule)
 		}
 		if err != nil {
-			return api.Errorf(api.Usage, "%v", err)
+			return api.Errorf(api.Usage, "%v", err).WithField("schedule")
 		}
 	}
 	return nil
+}
+
+// RetentionText formats a retention policy, such as "3 last, all weekly".
+func RetentionText(k api.BackupRetention) string {
+	var rules []string
+	for _, rule := range []struct {
+		n    int
+		name string
+	}{{k.Last, "last"}, {k.Hourly, "hourly"}, {k.Daily, "daily"}, {k.Weekly, "weekly"}, {k.Monthly, "monthly"}, {k.Yearly, "yearly"}} {
+		switch {
+		case rule.n < 0:
+			rules = append(rules, "all "+rule.name)
+		case rule.n > 0:
+			rules = append(rules, fmt.Sprintf("%d %s", rule.n, rule.name))
+		}
+	}
+	if len(rules) == 0 {
+		return "all"
+	}
+	return strings.Join(rules, ", ")
 }
 
 // CanonicalURL returns the same text for all spellings of a target's location.

@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
+	"vmctl/node/backupconfig"
 )
 
 // retentionFlags returns the --keep-* flags, which set how many backups of a guest are retained.
@@ -41,26 +42,6 @@ func parseRetention(c *cli.Context, keep api.BackupRetention) (api.BackupRetenti
 	return keep, nil
 }
 
-// retentionText formats a retention policy, such as "3 last, all weekly".
-func retentionText(k api.BackupRetention) string {
-	var rules []string
-	for _, rule := range []struct {
-		n    int
-		name string
-	}{{k.Last, "last"}, {k.Hourly, "hourly"}, {k.Daily, "daily"}, {k.Weekly, "weekly"}, {k.Monthly, "monthly"}, {k.Yearly, "yearly"}} {
-		switch {
-		case rule.n < 0:
-			rules = append(rules, "all "+rule.name)
-		case rule.n > 0:
-			rules = append(rules, fmt.Sprintf("%d %s", rule.n, rule.name))
-		}
-	}
-	if len(rules) == 0 {
-		return "all"
-	}
-	return strings.Join(rules, ", ")
-}
-
 // hasScheduleFlags reports whether the command sets a backup schedule instead of running a backup
 // now.
 func hasScheduleFlags(c *cli.Context) bool {
@@ -87,7 +68,7 @@ func printScheduleTable(w *tabwriter.Writer, targets []api.BackupTarget) {
 			if runs := p.NextRuns[plan.Schedule]; len(runs) > 0 && plan.RemovedVM == "" {
 				next = formatRuns(runs[:1])
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", p.Name, ifElse(plan.VM == "", "all others", plan.VM), plan.Schedule, retentionText(plan.Keep), next)
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", p.Name, ifElse(plan.VM == "", "all others", plan.VM), plan.Schedule, backupconfig.RetentionText(plan.Keep), next)
 		}
 	}
 }

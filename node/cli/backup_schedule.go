@@ -9,7 +9,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
-	"vmctl/snapshot/schedule"
+	"vmctl/node/backupconfig"
 )
 
 // backupSchedule changes what the flags name. It merges them here, because the API replaces a plan whole in every release.
@@ -23,10 +23,6 @@ func backupSchedule(c *cli.Context) error {
 	}
 	if err := rejectEmpty(c, "schedule"); err != nil {
 		return err
-	}
-
-	if misreading := schedule.Misreading(c.String("schedule")); misreading != "" {
-		printWarnings(c, "the schedule "+misreading)
 	}
 
 	target, err := scheduleTarget(c)
@@ -51,13 +47,20 @@ func backupSchedule(c *cli.Context) error {
 		return err
 	}
 
+	printPlanWarning(c, plan)
 	return printResult(c, plan, func(w *tabwriter.Writer) {
-		fmt.Fprintf(w, "%s: backup schedule is %s; retention: %s%s%s\n", scheduleSubject(name), plan.Schedule, retentionText(plan.Keep),
+		fmt.Fprintf(w, "%s: backup schedule is %s; retention: %s%s%s\n", scheduleSubject(name), plan.Schedule, backupconfig.RetentionText(plan.Keep),
 			ifElse(plan.NoMemory, "; without memory", ""), quiesceText(plan.Quiesce))
 		if plan.NextRuns != nil {
 			fmt.Fprintf(w, "next runs: %s\n", formatRuns(*plan.NextRuns))
 		}
 	})
+}
+
+func printPlanWarning(c *cli.Context, plan api.BackupPlan) {
+	if plan.Warning != "" {
+		printWarnings(c, plan.Warning)
+	}
 }
 
 func quiesceText(choice *bool) string {
@@ -133,12 +136,7 @@ func removeSchedule(c *cli.Context, target api.BackupTarget, name string) error 
 		return err
 	}
 
-	common, hasCommon := findPlan(target, "")
-	if hasCommon && name != "" && !plan.WasOff {
-		printWarnings(c, fmt.Sprintf("the schedule for all guests now applies to %s, also to its existing backups: %s; retention: %s",
-			name, common.Schedule, retentionText(common.Keep)))
-	}
-
+	printPlanWarning(c, plan)
 	return printResult(c, plan, func(w *tabwriter.Writer) {
 		if plan.WasOff {
 			fmt.Fprintf(w, "%s: no backup schedule to remove from target %s\n", scheduleSubject(name), target.Name)

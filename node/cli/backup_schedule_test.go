@@ -20,6 +20,7 @@ func serveSchedules(t *testing.T, plans ...api.BackupPlan) <-chan api.BackupPlan
 			var plan api.BackupPlan
 			_ = json.NewDecoder(r.Body).Decode(&plan)
 			stored <- plan
+			plan.Warning = "a warning of the agent"
 			reply = plan
 		case strings.HasSuffix(r.URL.Path, "/places"):
 			reply = []api.BackupTarget{{Name: "nas", Plans: plans}}
@@ -63,10 +64,12 @@ func TestRetentionNeedsASchedule(t *testing.T) {
 	}
 }
 
-func TestRemovedScheduleNamesItsSuccessor(t *testing.T) {
-	serveSchedules(t, api.BackupPlan{Schedule: "daily", Keep: api.BackupRetention{Last: 2}}, api.BackupPlan{VM: "web", Schedule: "daily"})
-	code, _, stderr := run("", "backup", "run", "web", "--schedule", "off")
-	if code != 0 || !strings.Contains(stderr, "retention: 2 last") {
-		t.Errorf("exit code %d, %s", code, stderr)
+func TestScheduleWarningsArePrinted(t *testing.T) {
+	for _, schedule := range []string{"daily", "off"} {
+		serveSchedules(t)
+		code, _, stderr := run("", "backup", "run", "web", "--schedule", schedule)
+		if code != 0 || !strings.Contains(stderr, "a warning of the agent") {
+			t.Errorf("%s: exit code %d, %s", schedule, code, stderr)
+		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/node/backupconfig"
 	"vmctl/snapshot/repository"
 )
 
@@ -55,7 +56,7 @@ func TestKeyFile(t *testing.T) {
 
 func TestRetentionText(t *testing.T) {
 	for want, keep := range map[string]api.BackupRetention{"all": {}, "3 last, all weekly": {Last: 3, Weekly: -1}} {
-		if got := retentionText(keep); got != want {
+		if got := backupconfig.RetentionText(keep); got != want {
 			t.Errorf("%+v: %s, not %s", keep, got, want)
 		}
 	}

@@ -47,7 +47,7 @@ func webConsoleCommand() *cli.Command {
 				"app, and changes nothing until you have entered the app's code.",
 			Flags: append(accountFlags(), &cli.BoolFlag{
 				Name: "totp", Usage: "add or replace the user's second factor; --totp=false removes it", DisableDefaultText: true,
-			}),
+			}, switchFlag("keep-password", "change only the role or the expiry of an existing user")),
 			Action: webConsoleAction(accountSet, "NAME"),
 		},
 		ssoCommand(),
@@ -114,7 +114,7 @@ func roleNamed(name string) api.AccountRole {
 }
 
 func accountSet(c *cli.Context, gate api.AccessClient) (err error) {
-	a := api.Account{Name: c.Args().First(), User: c.Command.Name == "user"}
+	a := api.Account{Name: c.Args().First(), User: c.Command.Name == "user", KeepPassword: c.Bool("keep-password")}
 	if a.Role, err = parseRole(c); err != nil {
 		return err
 	}
@@ -128,7 +128,7 @@ func accountSet(c *cli.Context, gate api.AccessClient) (err error) {
 	if c.IsSet("totp") {
 		return accountSetTOTP(c, gate, a)
 	}
-	if a.User {
+	if a.User && !a.KeepPassword {
 		a.Secret, err = readPassword(c.App.Reader, c.App.ErrWriter)
 		if errors.Is(err, context.Canceled) {
 			return err

@@ -40,7 +40,7 @@ func (k fakeGatekeeper) SetAccount(a api.Account) (api.Account, error) {
 	return a, nil
 }
 
-func (fakeGatekeeper) RemoveAccount(name string) error {
+func (fakeGatekeeper) RemoveAccount(name, _ string) error {
 	if name != "anna" {
 		return api.Errorf(api.NotFound, "no user or token is named %q", name)
 	}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"iter"
 	"log/slog"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -62,6 +63,9 @@ type entry struct {
 // the background, in order. Each event is also passed to the notify callback immediately and in the
 // same order, so that callback must not block.
 type Journal struct {
+	// FindGuest returns the UUID of a guest, or "". It must be set before Run.
+	FindGuest func(nameOrUUID string) string
+
 	db      *store.DB
 	node    string
 	log     *slog.Logger
@@ -86,7 +90,7 @@ type Journal struct {
 func NewJournal(db *store.DB, nodeName string, log *slog.Logger, notify func(Event)) *Journal {
 	var id [6]byte
 	_, _ = rand.Read(id[:]) // never fails
-	return &Journal{db: db, node: nodeName, log: log, notify: notify, runID: hex.EncodeToString(id[:]),
+	return &Journal{db: db, node: nodeName, log: log, notify: notify, runID: hex.EncodeToString(id[:]), FindGuest: func(string) string { return "" },
 		throttled: map[string]throttleState{}, scanning: make(chan struct{}, 1), wake: make(chan struct{}, 1), stored: make(chan struct{})}
 }
 
@@ -203,6 +207,8 @@ func (j *Journal) storePending(cursorsAlone bool) {
 	if len(batch) == 0 && (cursors == nil || !cursorsAlone) {
 		return
 	}
+
+	j.addUUIDs(batch)
 	err := j.db.Update(func(tx *store.Tx) error {
 		if cursors != nil {
 			if _, err := cursorTable.Put(tx, store.SingletonKey, cursorRecord{Targets: cursors}); err != nil {
@@ -246,6 +252,24 @@ func (j *Journal) storePending(cursorsAlone bool) {
 	j.Mu.Unlock()
 }
 
+// addUUIDs ties events to their guests, whose names may change or pass to others. Record cannot do that, because its
+// callers may hold a guest's lock.
+func (j *Journal) addUUIDs(batch []entry) {
+	for i := range batch {
+		event := &batch[i].Event
+		if event.Guest == "" || event.Detail[model.DetailUUID] != "" {
+			continue
+		}
+
+		uuid := j.FindGuest(event.Guest)
+		if uuid != "" {
+			detail := map[string]string{model.DetailUUID: uuid}
+			maps.Copy(detail, event.Detail)
+			event.Detail = detail
+		}
+	}
+}
+
 // maxRetriedEvents bounds the events that wait in memory while the database cannot be written.
 const maxRetriedEvents = 1000
 
@@ -270,6 +294,7 @@ func entriesToRetry(batch []entry) (retry []entry) {
 // Events yields the events that match filter, oldest first.
 func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq2[model.Event, error] {
 	return func(yield func(model.Event, error) bool) {
+		uuid := j.FindGuest(filter.VM)
 		for last := filter.After; ctx.Err() == nil; {
 			more := j.NextWrite()
 			page, err := j.scan(ctx, last)
@@ -279,7 +304,7 @@ func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq
 			}
 			for _, event := range page {
 				last = event.Sequence
-				if filter.VM != "" && event.VM != filter.VM || !isSince(event.Time.Time, filter.Since) {
+				if (filter.VM != "" && !event.IsAbout(filter.VM, uuid)) || !isSince(event.Time.Time, filter.Since) {
 					continue
 				}
 				if !yield(event, nil) {

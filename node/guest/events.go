@@ -54,6 +54,7 @@ func (sv *supervisor) watchEvents(ctx context.Context, m *state.Machine) {
 			sv.wakeIfSuspended(ctx, m, event.State)
 		case vm.EventReset:
 			g.Layout.MarkBootInSerialLog()
+			noteReset(g)
 			sv.journal.RecordThrottled(events.Info, "guest-reset", g.Name(), g.Name()+" reboots")
 		case vm.EventShutdown:
 			sv.primary.InvalidateCheckpoints(ctx, "the guest shut itself down")

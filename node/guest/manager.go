@@ -262,6 +262,15 @@ func (a *Manager) Lookup(nameOrUUID string) (found *Guest, err error) {
 	return nil, model.Errorf(model.NotFound, "no guest is named %q", nameOrUUID).WithHint("`vmctl vm ls` lists them.")
 }
 
+// UUIDOf returns the UUID of the guest that Lookup finds, or "".
+func (a *Manager) UUIDOf(nameOrUUID string) string {
+	g, err := a.Lookup(nameOrUUID)
+	if err != nil {
+		return ""
+	}
+	return g.ID
+}
+
 // NameOf returns a guest's name for display, or its UUID if the guest is unknown.
 func (a *Manager) NameOf(id ha.GuestID) string {
 	if g := a.Get(string(id)); g != nil {

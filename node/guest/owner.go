@@ -223,7 +223,11 @@ func (sta *Starter) boot(ctx context.Context) (*state.Machine, error) {
 		if err := sta.sharedStorage.prepareSharedDisks(ctx); err != nil {
 			return nil, err
 		}
-		if m, err := sta.restorer.startPending(ctx); m != nil || err != nil {
+		m, err := sta.restorer.startPending(ctx)
+		if m != nil {
+			noteBoot(g)
+		}
+		if m != nil || err != nil {
 			return m, err
 		}
 		if err := sta.fitHardwareForBoot(); err != nil { // a restore brings the snapshot's hardware back
@@ -240,6 +244,7 @@ func (sta *Starter) boot(ctx context.Context) (*state.Machine, error) {
 	if err := clearPaused(g); err != nil {
 		return nil, err
 	}
+	noteBoot(g)
 	m, err := sta.runner.Boot(ctx, g, epoch, vm.StartOptions{UseReplicaDisks: st.LocalState().Replica, Paused: isHeld})
 	if err != nil {
 		sta.images.SuspectImages()

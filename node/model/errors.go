@@ -29,6 +29,7 @@ type Error struct {
 	Message string `json:"message"`
 	Hint    string `json:"hint,omitempty"`
 	Cause   string `json:"cause,omitempty"` // names the few failures that a client treats specially
+	Field   string `json:"field,omitempty"` // the field of the request to correct, if one alone is at fault
 }
 
 // CauseWrongKey is the Error.Cause of a backup target whose key is wrong or missing.
@@ -51,7 +52,10 @@ const maxMessage = 8 << 10
 // MarshalJSON redacts secrets from every error that an agent sends, and limits the error's length.
 func (e *Error) MarshalJSON() ([]byte, error) {
 	type plain Error
-	return json.Marshal(plain{e.Code, parse.ElideMiddle(redact.Text(e.Message), maxMessage), parse.ElideMiddle(redact.Text(e.Hint), maxMessage), e.Cause})
+	sent := plain(*e)
+	sent.Message = parse.ElideMiddle(redact.Text(e.Message), maxMessage)
+	sent.Hint = parse.ElideMiddle(redact.Text(e.Hint), maxMessage)
+	return json.Marshal(sent)
 }
 
 // Errorf returns an Error with a formatted message and no hint.
@@ -68,6 +72,12 @@ func (e *Error) WithHint(format string, args ...any) *Error {
 // WithCause sets the cause of e and returns e.
 func (e *Error) WithCause(cause string) *Error {
 	e.Cause = cause
+	return e
+}
+
+// WithField sets the field of e and returns e.
+func (e *Error) WithField(field string) *Error {
+	e.Field = field
 	return e
 }
 

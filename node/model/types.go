@@ -17,6 +17,14 @@ type Event struct {
 	Detail   map[string]string `json:"detail,omitempty"`
 }
 
+// DetailUUID is the key in Event.Detail of the guest's UUID. It is missing if no guest had the event's name when it was stored.
+const DetailUUID = "uuid"
+
+// IsAbout reports whether an event has a guest's name or its UUID. The UUID may be empty.
+func (e Event) IsAbout(name, uuid string) bool {
+	return e.VM == name || (uuid != "" && e.Detail[DetailUUID] == uuid)
+}
+
 // EventFilter selects events.
 type EventFilter struct {
 	VM     string

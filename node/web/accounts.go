@@ -13,7 +13,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-	"unicode/utf8"
 
 	"vmctl/node/api"
 	"vmctl/node/records"
@@ -128,22 +127,27 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	all, err := k.accounts.All()
 	previous, exists := all[a.Name]
 	a.Role = cmp.Or(a.Role, previous.Role, api.Look)
-	keepsPassword := exists && a.ChangeTOTP != nil && a.Secret == ""
-	switch length := utf8.RuneCountInString(a.Secret); {
+	keepsPassword := exists && (a.KeepPassword || a.ChangeTOTP != nil) && a.Secret == ""
+	badPassword := checkPasswordLength(a.Name, a.Secret)
+	switch {
 	case err != nil:
 	case len(a.Name) > 64 || !accountNamePattern.MatchString(a.Name):
-		err = api.Errorf(api.Usage, "name %.70q: use 1 to 64 of a-z, 0-9 and ._@-", a.Name)
+		err = api.Errorf(api.Usage, "name %.70q: use 1 to 64 of a-z, 0-9 and ._@-", a.Name).WithField("name")
+	case a.KeepPassword && !exists:
+		err = errNoAccount(a.Name)
+	case a.KeepPassword && a.Secret != "":
+		err = api.Errorf(api.Usage, "change %s: give a password or keep_password, not both", a.Name)
 	case !a.Role.May(api.Look):
 		err = api.Errorf(api.Usage, "role %.70q: use look, operate or administer", a.Role)
 	case !a.User && a.ChangeTOTP != nil:
 		err = api.Errorf(api.Usage, "the token %s cannot have a second factor", a.Name)
 	case a.TOTP && a.ChangeTOTP == nil && previous.TOTPSeed == "":
 		err = api.Errorf(api.Usage, "add a second factor to %s: give its secret and a code in change_totp", a.Name)
-	case a.User && !keepsPassword && (length < minPasswordLength || length > maxPasswordLength):
-		err = api.Errorf(api.Usage, "the password of %s: use %d to %d characters", a.Name, minPasswordLength, maxPasswordLength)
-	case exists && (!a.User || previous.Salt == ""):
+	case a.User && !keepsPassword && badPassword != nil:
+		err = badPassword
+	case exists && (a.IfAbsent || !a.User || previous.Salt == ""):
 		err = api.Errorf(api.Conflict, "a user or token named %s already exists", a.Name).
-			WithHint("Choose another name, or first run `vmctl console rm %s`.", a.Name)
+			WithHint("Choose another name, or first run `vmctl console rm %s`.", a.Name).WithField("name")
 	case !exists && len(all) >= maxAccounts:
 		err = api.Errorf(api.Conflict, "the limit of %d users and tokens is reached", maxAccounts)
 	}
@@ -152,11 +156,18 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	}
 	stored := previous
 	stored.Role, a.Recovery = a.Role, nil
+	a.KeepPassword, a.IfAbsent = false, false
 	if a.Expires != nil {
 		stored.Expires = a.Expires.Time
 	} else if !stored.Expires.IsZero() {
 		a.Expires = &api.Time{Time: stored.Expires}
 	}
+
+	beginsToExpire := previous.Expires.IsZero() && !stored.Expires.IsZero()
+	if a.ChangedBy == a.Name && (stored.Role != api.Administer || beginsToExpire) && isLastAdmin(all, a.Name) {
+		return api.Account{}, errLastAdmin("change", a.Name)
+	}
+
 	if a.ChangeTOTP != nil {
 		if a.Recovery, err = k.changeSecondFactor(&stored, a.Name, *a.ChangeTOTP); err != nil {
 			return api.Account{}, err
@@ -192,13 +203,37 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 }
 
 // RemoveAccount removes a user or API token. It implements api.AccessManager.
-func (k *Authenticator) RemoveAccount(accountName string) error {
+func (k *Authenticator) RemoveAccount(accountName, changedBy string) error {
 	all, err := k.accounts.All()
 	if _, exists := all[accountName]; err == nil && !exists {
-		return api.Errorf(api.NotFound, "no user or token is named %q", accountName).WithHint("`vmctl console ls` lists them.")
+		return errNoAccount(accountName)
 	}
+	if changedBy == accountName && isLastAdmin(all, accountName) {
+		return errLastAdmin("remove", accountName)
+	}
+
 	if err = k.accounts.Set(accountName, nil); err == nil {
 		k.record("account-changed", accountName+" was removed")
 	}
 	return err
+}
+
+// isLastAdmin reports whether a user is the only admin who can log in with a password.
+func isLastAdmin(all map[string]account, name string) bool {
+	var admins []string
+	for other, a := range all {
+		if a.Salt != "" && a.Role == api.Administer && a.isValid() {
+			admins = append(admins, other)
+		}
+	}
+	return slices.Equal(admins, []string{name})
+}
+
+func errLastAdmin(verb, name string) error {
+	return api.Errorf(api.Conflict, "%s %s: you are the only admin, and would lock yourself out", verb, name).
+		WithHint("First give another user the role admin.")
+}
+
+func errNoAccount(name string) error {
+	return api.Errorf(api.NotFound, "no user or token is named %q", name).WithHint("`vmctl console ls` lists them.")
 }

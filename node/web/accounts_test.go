@@ -2,6 +2,8 @@ package web
 
 import (
 	"errors"
+	"fmt"
+	"net/http"
 	"net/netip"
 	"path/filepath"
 	"testing"
@@ -88,4 +90,75 @@ func TestSessionLimitIsPerUser(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestAccountChanges(t *testing.T) {
+	s := newSite(t, respondWith("{}"))
+	user := func(name string, role api.AccountRole) api.Account {
+		return api.Account{Name: name, User: true, Role: role, KeepPassword: true, ChangedBy: "anna"}
+	}
+	expiring := user("anna", api.Administer)
+	expiring.Expires = &api.Time{Time: time.Now().Add(time.Hour)}
+
+	for i, step := range []struct {
+		change api.Account
+		want   api.Code
+	}{
+		{user("anna", api.Administer), api.NotFound},
+		{api.Account{Name: "anna", User: true, Role: api.Administer, Secret: ownPassword, IfAbsent: true}, ""},
+		{api.Account{Name: "anna", User: true, Secret: "another password", IfAbsent: true}, api.Conflict},
+		{api.Account{Name: "robot", Role: api.Administer}, ""}, // a token cannot log in
+		{user("anna", api.Look), api.Conflict},
+		{expiring, api.Conflict},
+		{api.Account{Name: "ben", User: true, Secret: ownPassword}, ""},
+		{user("ben", api.Administer), ""},
+		{user("anna", api.Operate), ""},
+	} {
+		var got api.Code
+		_, err := s.SetAccount(step.change)
+		if err != nil {
+			got = api.AsError(err).Code
+		}
+		if got != step.want {
+			t.Errorf("step %d: %v, want the code %q", i, err, step.want)
+		}
+	}
+
+	s.passwordSession("ben", "") // a new role has kept the password
+	if s.RemoveAccount("ben", "ben") == nil {
+		t.Error("the only admin has removed that account")
+	}
+	must(t, s.RemoveAccount("ben", "")) // root can always get a login link
+}
+
+func TestViewerChangesOwnPassword(t *testing.T) {
+	s := newSite(t, respondWith("{}"))
+	_, err := s.SetAccount(api.Account{Name: "anna", User: true, Role: api.Look, Secret: "the first password"})
+	must(t, err)
+	secret, err := s.LogIn(t.Context(), netip.IPv6Loopback(), "anna", "the first password", "")
+	must(t, err)
+	session := http.Header{"Authorization": {"Bearer " + secret}}
+	change := func(status int, from http.Header, old, next string) {
+		t.Helper()
+		s.want(status, "POST /session/password", fmt.Sprintf(`{"password": %q, "secret": %q}`, old, next), from)
+	}
+
+	change(http.StatusForbidden, s.token(api.Administer), "the first password", ownPassword)
+	change(http.StatusForbidden, session, "a wrong password", ownPassword)
+	change(http.StatusBadRequest, session, "the first password", "short")
+	change(http.StatusOK, session, "the first password", ownPassword)
+
+	s.want(http.StatusUnauthorized, "GET /v1/status", "", session)
+	s.want(http.StatusForbidden, "GET /v1/accounts", "", s.passwordSession("anna", ""))
+}
+
+func TestPageOfAnotherUserIsRefused(t *testing.T) {
+	s := newSite(t, respondWith("{}"))
+	header := s.token(api.Look)
+	for page, status := range map[string]int{
+		"name=look&role=look": http.StatusOK, "name=anna&role=look": http.StatusUnauthorized, "name=look&role=administer": http.StatusUnauthorized,
+	} {
+		header.Set(userHeader, page)
+		s.want(status, "GET /v1/status", "", header)
+	}
 }

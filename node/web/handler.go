@@ -11,6 +11,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/url"
 	"path"
 	"slices"
 	"strings"
@@ -64,6 +65,7 @@ func (s *Server) handler() http.Handler {
 	mux.Handle("GET /session/totp", s.requireRole(api.Look, s.showOwnFactor))
 	mux.Handle("GET /session/totp/key", s.requireRole(api.Look, s.offerTOTPKey))
 	mux.Handle("POST /session/totp", s.requireRole(api.Look, s.enrolOwnFactor))
+	mux.Handle("POST /session/password", s.requireRole(api.Look, s.changeOwnPassword))
 	mux.Handle("POST /drills/{vm}", s.requireRole(api.Administer, s.runDrill))
 	mux.Handle("GET /support-archive", s.requireRole(api.Administer, s.serveSupportArchive))
 	var calls namedCalls
@@ -164,6 +166,10 @@ func (s *Server) requireRole(role api.AccountRole, serve func(http.ResponseWrite
 				api.Errorf(codeUnauthorized, "log in, or provide a valid token").WithHint("`vmctl console token NAME` creates one."))
 			return
 		}
+		if !isPageOf(who, r) {
+			writeError(w, http.StatusUnauthorized, api.Errorf(codeUnauthorized, "another user has logged in with this browser; reload the page"))
+			return
+		}
 		if !who.Role.May(role) {
 			s.denied(r, who.Name, "it needs the role "+RoleDisplayName(role))
 			writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, "%s has the role %s, but this call needs the role %s",
@@ -185,6 +191,16 @@ func (s *Server) requireRole(role api.AccountRole, serve func(http.ResponseWrite
 	}
 }
 
+// userHeader has the role and the name, as a URL query, for which a page was drawn. All tabs of a browser share the
+// session cookie, so a login in one tab would otherwise inherit what the others show.
+const userHeader = "Vmctl-User"
+
+func isPageOf(who Principal, r *http.Request) bool {
+	header := r.Header.Get(userHeader)
+	page, _ := url.ParseQuery(header) // a malformed header matches nobody
+	return header == "" || who == Principal{page.Get("name"), api.AccountRole(page.Get("role"))}
+}
+
 // DeniedRequestAuditor records the requests that the web console rejects. The calls that the
 // console forwards to the agent's socket are audited there.
 type DeniedRequestAuditor interface {
@@ -198,6 +214,11 @@ func (s *Server) denied(r *http.Request, user, reason string) {
 	if s.Audit != nil {
 		s.Audit.RecordDeniedCall(r, user, reason)
 	}
+}
+
+func (s *Server) refuse(w http.ResponseWriter, r *http.Request, user, reason string) {
+	s.denied(r, user, reason)
+	writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, "%s", reason))
 }
 
 // loginFailed records a failed login. It includes the name only if that account exists, because an
@@ -217,9 +238,7 @@ func (s *Server) loginFailed(r *http.Request, name string, err error) {
 func (s *Server) sameOrigin(next http.Handler) http.Handler {
 	protection := http.NewCrossOriginProtection()
 	protection.SetDenyHandler(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		const reason = "the call comes from a page of another site"
-		s.denied(r, "", reason)
-		writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, reason))
+		s.refuse(w, r, "", "the call comes from a page of another site")
 	}))
 	return protection.Handler(next)
 }

@@ -82,9 +82,7 @@ func (s *Server) showOwnFactor(w http.ResponseWriter, r *http.Request, _ Princip
 func (s *Server) enrolOwnFactor(w http.ResponseWriter, r *http.Request, who Principal) {
 	user, found := s.localUser(secretOf(r))
 	if !found {
-		const reason = "only a user who has logged in with a password has a second factor here"
-		s.denied(r, who.Name, reason)
-		writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, reason))
+		s.refuse(w, r, who.Name, "only a user who has logged in with a password has a second factor here")
 		return
 	}
 

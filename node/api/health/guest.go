@@ -16,12 +16,14 @@ const (
 type Surroundings struct {
 	HasDestination bool // a host other than its owner accepts guests
 	CanTakeOver    bool // it is stopped, its owner is lost, and a command would move it to its replica
+	IsAtOtherSite  bool // it has gone to another site, and has left a stopped copy here
 }
 
 // Guest returns v with its health, the state of its protection and its actions.
 func Guest(v api.VM, around Surroundings) api.VM {
 	v.Health = guestHealth(v)
 	v.Protection = Protection(v)
+	v.Refusals = refusals(v, around)
 	v.Actions = actions(v, around)
 	return v
 }
@@ -106,6 +108,36 @@ func runningProtection(v api.VM) (state, reason string) {
 	return api.ProtectionBoots, ""
 }
 
+// refusals returns, by action, what a user must change before the action is possible.
+func refusals(v api.VM, around Surroundings) map[string]string {
+	reasons := map[string]string{}
+
+	switch {
+	case v.Template:
+		reasons[string(api.Start)] = "it is a template; clone it"
+	case around.IsAtOtherSite:
+		reasons[string(api.Start)] = "it has gone to another site, and would run twice; move it back"
+	}
+
+	if !around.HasDestination {
+		reasons[api.ActionMigrate] = "no other host accepts guests"
+	}
+
+	switch {
+	case v.Locked && !around.IsAtOtherSite:
+		reasons[api.ActionRemove] = "it is locked; unlock it first"
+	case !isFromOwner(v):
+		reasons[api.ActionRemove] = "its host does not answer"
+	case v.State != stateStopped:
+		reasons[api.ActionRemove] = "it is not stopped; shut it down first"
+	}
+
+	if len(reasons) == 0 {
+		return nil
+	}
+	return reasons
+}
+
 func actions(v api.VM, around Surroundings) []string {
 	if !isFromOwner(v) && !around.CanTakeOver {
 		return nil
@@ -118,19 +150,19 @@ func actions(v api.VM, around Surroundings) []string {
 
 	var allowed []string
 	allow := func(action string, applies bool) {
-		if applies {
+		if applies && v.Refusals[action] == "" {
 			allowed = append(allowed, action)
 		}
 	}
-	allow(string(api.Start), isStopped && !v.Template)
+	allow(string(api.Start), isStopped)
 	allow(string(api.Unpause), isPaused)
 	allow(string(api.Stop), isRunning)
 	allow(string(api.Reboot), isRunning)
 	allow(string(api.Pause), isRunning)
 	allow(string(api.Reset), isRunning || isPaused)
 	allow(string(api.Kill), !isStopped || v.Run)
-	allow(api.ActionMigrate, isSettled && around.HasDestination)
+	allow(api.ActionMigrate, isSettled)
 	allow(api.ActionClone, isSettled)
-	allow(api.ActionRemove, v.State == stateStopped && !v.Locked)
+	allow(api.ActionRemove, v.State == stateStopped)
 	return allowed
 }

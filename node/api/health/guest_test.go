@@ -47,6 +47,9 @@ func TestGuest(t *testing.T) {
 		"template":  {change: func(v *api.VM) { stop(v); v.Template = true }, want: "stopped current: clone remove"},
 		"locked":    {change: func(v *api.VM) { stop(v); v.Locked = true }, want: "stopped current: start clone"},
 		"outdated":  {change: func(v *api.VM) { stop(v); v.Redundancy.ReplicaCurrent = false }, want: "stopped outdated: start clone remove"},
+		"at another site": {
+			change: func(v *api.VM) { stop(v); v.Locked = true }, around: Surroundings{IsAtOtherSite: true}, want: "stopped current: clone remove",
+		},
 		"dead host": {change: loseOwner, want: "may-be-down unknown: "},
 		"stopped on a dead host": {
 			change: func(v *api.VM) { stop(v); loseOwner(v) }, around: Surroundings{CanTakeOver: true, HasDestination: true},
@@ -60,6 +63,9 @@ func TestGuest(t *testing.T) {
 		got := v.Health + " " + v.Protection.State + ": " + strings.Join(v.Actions, " ")
 		if got != test.want {
 			t.Errorf("%s: %q, want %q", name, got, test.want)
+		}
+		if strings.HasSuffix(got, api.ActionRemove) == (v.Refusals[api.ActionRemove] != "") {
+			t.Errorf("%s: the actions %q do not fit the refusals %q", name, v.Actions, v.Refusals)
 		}
 	}
 }

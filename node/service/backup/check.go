@@ -74,6 +74,7 @@ func (m *Maintainer) CheckPlace(ctx context.Context, targetName string, o api.Ba
 		Backups: found.Snapshots, ReadBytes: found.Bytes, Damaged: found.Damaged,
 		Healed: found.Healed, Broken: []string{}, ReadOnly: found.ReadOnly,
 	}
+	m.recordRepairs(target.Name, found.Damaged, found.Healed)
 	list, lost, err := m.targets.listReadable(ctx, target)
 	if err != nil {
 		return work, targetError(op, err)
@@ -110,6 +111,14 @@ func (m *Maintainer) CheckPlace(ctx context.Context, targetName string, o api.Ba
 	}
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil
+}
+
+// recordRepairs tells of damage that no later check finds, although it may be the first sign of a failing disk.
+func (m *Maintainer) recordRepairs(target string, damaged, healed int) {
+	if healed > 0 {
+		text := fmt.Sprintf("a check has repaired %d of %d damaged blocks in %s; examine its disk or server", healed, damaged, target)
+		m.Journal.Record(events.Warning, "repository-repaired", "", text)
+	}
 }
 
 // checkComplete looks for files that are missing from the target's repository, and adds them to the

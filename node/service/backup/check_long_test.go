@@ -52,6 +52,12 @@ func TestCheckAndPrune(t *testing.T) {
 	if c := work.Check; c.Backups != 3 || c.Damaged == 0 || c.Healed != c.Damaged || len(c.Broken) > 0 {
 		t.Errorf("checking a damaged pack that this host can repair returned %+v", c)
 	}
+	b.Events.Journal.Flush()
+	logged, err := b.Events.Journal.EventsAfter(0)
+	b.Must(err)
+	if !slices.ContainsFunc(logged, func(e api.Event) bool { return e.Kind == "repository-repaired" }) {
+		t.Errorf("no event tells of the repair: %+v", logged)
+	}
 	for i, snap := range snapshots {
 		b.expectBackup("nas", snap, disks[i])
 	}

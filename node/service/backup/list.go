@@ -134,6 +134,7 @@ func (ts *Targets) Backups(ctx context.Context, guestName string) (out api.Backu
 	}
 	var warnings []string
 	for _, p := range targets {
+		out.Places = append(out.Places, p.Name)
 		if unreachable[p.Name] == nil {
 			warnings = append(warnings, ts.missingWarnings(ctx, p)...)
 		}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"vmctl/ha"
 	"vmctl/node/api"
 	"vmctl/node/backupconfig"
 	"vmctl/node/events"
@@ -46,7 +47,18 @@ func (ts *Targets) PlanBackups(ctx context.Context, target string, plan api.Back
 	if runs := service.NextRuns(plan.Schedule, time.Now()); runs != nil {
 		plan.NextRuns = &runs
 	}
+	plan.Warning = ""
+	if misreading := schedule.Misreading(plan.Schedule); misreading != "" {
+		plan.Warning = "the schedule " + misreading
+	}
+
+	mustBeNew := plan.IfAbsent
+	plan.IfAbsent = false
 	return plan, ts.catalog.update(key, func(r *records.BackupCatalogEntry) error {
+		if mustBeNew && r.Plan != nil {
+			return api.Errorf(api.Conflict, "add a schedule: target %s already has one for %s: %s", p.Name, cmp.Or(name, "all guests"), r.Plan.Schedule).
+				WithHint("Edit that schedule. It can name several times, as in \"02,14:00\".").WithField("vm")
+		}
 		r.Plan = &records.BackupPlan{
 			Target: p.Name, VM: plan.VM, VMName: name, Schedule: plan.Schedule, Keep: plan.Keep,
 			NoMemory: plan.NoMemory, Quiesce: plan.Quiesce, Since: time.Now(),
@@ -142,6 +154,7 @@ func (ts *Targets) removePlan(ctx context.Context, target records.BackupTarget, 
 			return request, err
 		}
 	}
+	common := matchPlan(slices.Clone(plans), "")
 	matches := slices.DeleteFunc(slices.Clone(plans), func(plan records.BackupPlan) bool { return plan.VM != request.VM })
 	if len(matches) == 0 && name != "" {
 		matches = slices.DeleteFunc(plans, func(plan records.BackupPlan) bool { return ts.removedGuestName(ctx, target, plan) != name })
@@ -157,6 +170,12 @@ func (ts *Targets) removePlan(ctx context.Context, target records.BackupTarget, 
 		if err := ts.catalog.remove(records.BackupPlanKey(target.Name, plan.VM)); err != nil {
 			return request, err
 		}
+	}
+
+	request.Warning = ""
+	if common != nil && name != "" && !request.WasOff {
+		request.Warning = fmt.Sprintf("the schedule for all guests now applies to %s, also to its existing backups: %s; retention: %s",
+			ts.Guests.NameOf(ha.GuestID(name)), common.Schedule, backupconfig.RetentionText(common.Keep))
 	}
 	return request, nil
 }

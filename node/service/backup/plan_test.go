@@ -109,6 +109,48 @@ func TestPastScheduleIsRejected(t *testing.T) {
 	}
 }
 
+func TestAddingReplacesNothing(t *testing.T) {
+	b := newFixture(t)
+	dir := b.addDirectoryTarget("nas")
+	_, err := b.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + dir, IfAbsent: true})
+	if snapshotstest.ErrorCode(err) != api.Conflict {
+		t.Errorf("a second target of one name: %v", err)
+	}
+
+	_, err = b.PlanBackups(t.Context(), "nas", api.BackupPlan{Schedule: "daily", IfAbsent: true})
+	b.Must(err)
+	_, err = b.PlanBackups(t.Context(), "nas", api.BackupPlan{Schedule: "weekly", IfAbsent: true})
+	plans, _ := b.catalog.plans("nas")
+	if snapshotstest.ErrorCode(err) != api.Conflict || plans[0].Schedule != "daily" {
+		t.Errorf("a second schedule leaves %+v: %v", plans, err)
+	}
+
+	_, err = b.PlanBackups(t.Context(), "nas", api.BackupPlan{Off: true})
+	b.Must(err)
+	_, err = b.PlanBackups(t.Context(), "nas", api.BackupPlan{Schedule: "weekly", IfAbsent: true})
+	b.Must(err)
+}
+
+func TestSurprisingSchedulesAreExplained(t *testing.T) {
+	b := newFixture(t)
+	b.addDirectoryTarget("nas")
+	b.AddGuest("till")
+
+	for _, step := range []struct {
+		plan api.BackupPlan
+		want string
+	}{
+		{api.BackupPlan{Schedule: "daily", Keep: api.BackupRetention{Last: 2}}, ""},
+		{api.BackupPlan{VM: "till", Schedule: "02:00,14:00"}, "means the minutes"},
+		{api.BackupPlan{VM: "till", Off: true}, "now applies to till, also to its existing backups: daily; retention: 2 last"},
+	} {
+		got, err := b.PlanBackups(t.Context(), "nas", step.plan)
+		if err != nil || !strings.Contains(got.Warning, step.want) || (got.Warning == "") != (step.want == "") {
+			t.Errorf("%+v gives the warning %q: %v", step.plan, got.Warning, err)
+		}
+	}
+}
+
 func TestRemoveScheduleOfRemovedGuest(t *testing.T) {
 	b := newFixture(t)
 	b.addDirectoryTarget("nas")
@@ -147,7 +189,7 @@ func TestScheduleComesBackWithEveryField(t *testing.T) {
 		Keep: api.BackupRetention{Last: 1, Hourly: 2, Daily: 3, Weekly: 4, Monthly: 5, Yearly: 6},
 	}
 	unset := snapshotstest.UnsetFields(want)
-	if strings.Join(unset, " ") != "next_runs off removed_vm was_off" { // those are no settings
+	if strings.Join(unset, " ") != "if_absent next_runs off removed_vm warning was_off" { // those are no settings
 		t.Errorf("the test leaves %q unset", unset)
 	}
 

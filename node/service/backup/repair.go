@@ -221,6 +221,7 @@ func (m *Maintainer) checkPoints(ctx context.Context, name string, store *snapsh
 		return work, targetError("check "+name, err)
 	}
 
+	m.recordRepairs(name, found.Damaged, found.Healed)
 	broken, _ := describeBroken(ctx, store, found)
 	work.Place = name
 	work.SnapshotProgress = api.SnapshotProgress{Phase: api.SnapshotDone, Progress: 1}

@@ -77,6 +77,9 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 	}
 	var before records.BackupTarget
 	for _, old := range all {
+		if old.Name == p.Name && o.IfAbsent {
+			return api.BackupTarget{}, api.Errorf(api.Conflict, "%s: a target of that name already exists", op).WithField("name")
+		}
 		if old.Name == p.Name {
 			before, p.URL = old, backupconfig.KeepSpelling(old.URL, p.URL)
 		}

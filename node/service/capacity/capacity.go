@@ -123,7 +123,8 @@ func (s *Service) LockAdmission() (release func()) {
 func (s *Service) CheckNotDefined(spec specs.Spec) error {
 	for _, g := range s.Guests.List() {
 		if g.Name() == spec.Name || g.ID == spec.UUID {
-			refused := api.Errorf(api.Conflict, "create %s: a guest with that name or UUID already exists: %s on node %s", spec.Name, g.Name(), g.OwnerName())
+			refused := api.Errorf(api.Conflict, "create %s: a guest with that name or UUID already exists: %s on node %s", spec.Name, g.Name(), g.OwnerName()).
+				WithField("name")
 			if g.Name() != spec.Name {
 				refused = refused.WithHint("Leave out the `uuid` of the spec, and the guest gets one of its own.")
 			}

@@ -36,6 +36,14 @@ func TestOnlyOneOfTwoGuestsGetsADevice(t *testing.T) {
 	})
 }
 
+func TestAddingADeviceReplacesNone(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		options := api.HostDeviceOptions{Name: "printer", On: map[string]string{n.Node: "usb:04b8:0202"}, Force: true, IfAbsent: true}
+		n.Must(errorOf(n.Devices.AddDevice(t.Context(), options, true)))
+		n.WantRefusal(errorOf(n.Devices.AddDevice(t.Context(), options, true)), api.Conflict, "already exists")
+	})
+}
+
 func TestGuestsCannotShareAnIOMMUGroup(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
 		mapTo := func(name, card string) error {

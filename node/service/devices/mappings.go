@@ -129,7 +129,10 @@ func (s *Service) AddDevice(ctx context.Context, options api.HostDeviceOptions, 
 	if err != nil {
 		return api.HostDevice{}, err
 	}
-	old := all[options.Name]
+	old, exists := all[options.Name]
+	if exists && options.IfAbsent {
+		return api.HostDevice{}, api.Errorf(api.Conflict, "add device %s: a device of that name already exists", options.Name).WithField("name")
+	}
 	if delete(all, options.Name); len(all) >= maxHostDevices {
 		return api.HostDevice{}, api.Errorf(api.Conflict, "add device %s: the limit of %d devices is reached", options.Name, maxHostDevices)
 	}

@@ -297,6 +297,10 @@ func (c *Creator) checkFits(ctx context.Context, n *creation) (err error) {
 	}
 	for i, d := range n.spec.Disks {
 		n.spec.Disks[i] = c.storage.WithRoundedSize(n.spec.UUID, d, n.images[d.Name].Size)
+		err = checkImageFits(n.spec.Disks[i], n.images[d.Name].Size)
+		if err != nil {
+			return service.Prefixed("create "+n.spec.Name, err)
+		}
 	}
 	if err := c.storage.CheckUserDiskPaths("create "+n.spec.Name, n.spec.Disks...); err != nil {
 		return err
@@ -305,6 +309,14 @@ func (c *Creator) checkFits(ctx context.Context, n *creation) (err error) {
 	disks, err := c.storage.AdmitDisks(ctx, n.spec, n.images, n.force)
 	n.warnings = slices.Concat(n.images.ReferencedFileWarnings(n.spec), n.warnings, disks)
 	return err
+}
+
+func checkImageFits(d specs.Disk, imageBytes int64) error {
+	if d.Image == "" || d.Size == 0 || int64(d.Size) >= imageBytes {
+		return nil
+	}
+	return api.Errorf(api.Usage, "disk %s would have %v, but its image has %v, and a disk cannot shrink", d.Name, d.Size, specs.Size(imageBytes)).
+		WithHint("Leave the size out, or give a larger one.").WithField("size")
 }
 
 // register makes the provisioned guest one of the cluster's, and describes it. The caller must hold the admission lock.

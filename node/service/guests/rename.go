@@ -64,7 +64,7 @@ func (e *Editor) storeNameInStep(ctx context.Context, g *guest.Guest, op *guest.
 	e.Peers.SyncAll(ctx)
 	isBeingCreated := slices.ContainsFunc(e.capacity.Provisioning.Specs(), func(s specs.Spec) bool { return s.Name == name })
 	if _, err := e.Guests.Lookup(name); err == nil || api.AsError(err).Code != api.NotFound || isBeingCreated {
-		return api.Errorf(api.Conflict, "rename %s: a guest named %s already exists", g.Name(), name)
+		return api.Errorf(api.Conflict, "rename %s: a guest named %s already exists", g.Name(), name).WithField("name")
 	}
 	old := g.Spec()
 	spec := old

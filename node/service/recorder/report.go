@@ -95,12 +95,17 @@ func (s *Service) AuditEvents(ctx context.Context, filter api.EventFilter) iter.
 			return
 		}
 
+		uuid := s.Guests.UUIDOf(filter.VM)
 		isSent := map[api.EventID]bool{} // several hosts may have taken an event from one log
 		err = archive.ReadSince(ctx, filter.Since, func(e history.Entry) error {
-			if e.Event == nil || (filter.VM != "" && e.Event.Guest != filter.VM) || e.Event.TimeMS < filter.Since.UnixMilli() {
+			if e.Event == nil || e.Event.TimeMS < filter.Since.UnixMilli() {
 				return nil
 			}
 			event := e.Event.Event()
+			if filter.VM != "" && !event.IsAbout(filter.VM, uuid) {
+				return nil
+			}
+
 			id := api.IDOfEvent(event)
 			if !isSent[id] && !yield(event, nil) {
 				return errStopIteration

@@ -64,7 +64,13 @@ func (s *Viewer) withHealth(ctx context.Context, g *guest.Guest, v api.VM) api.V
 	return health.Guest(v, health.Surroundings{
 		HasDestination: isSelfDestination || slices.ContainsFunc(s.Peers.Reachable(), isDestination),
 		CanTakeOver:    v.Promote == nil && s.canTakeOver(ctx, g),
+		IsAtOtherSite:  v.PID == 0 && isAtOtherSite(g),
 	})
+}
+
+func isAtOtherSite(g *guest.Guest) bool {
+	err := g.Gate.CheckHeld()
+	return err != nil && api.AsError(err).Code == api.Unsafe
 }
 
 // canTakeOver reports whether a command would move a stopped guest from its lost owner to its replica. A node outside the

@@ -125,7 +125,7 @@ func (s *Viewer) adoptPartnersAdvice(ctx context.Context, g *guest.Guest, v *api
 		return
 	}
 
-	v.Actions = theirs.Actions
+	v.Actions, v.Refusals = theirs.Actions, theirs.Refusals
 	if theirs.Promote != nil {
 		v.Promote = theirs.Promote
 		v.Promote.Node, v.Promote.Command = partner, strings.ReplaceAll(v.Promote.Command, "vmctl ", "vmctl --node "+partner+" ")

@@ -1,9 +1,22 @@
 package status
 
 import (
+	"time"
+
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
+
+	"vmctl/node/records"
 )
+
+// uptimeSeconds returns the time since a guest's boot. The age of its QEMU stands in if the record has no credible time.
+func uptimeSeconds(record records.Guest, pid int) float64 {
+	uptime := time.Since(record.BootedAt)
+	if record.BootedAt.IsZero() || record.BootedAt.Before(record.Created) || uptime < 0 {
+		return processAgeSeconds(pid)
+	}
+	return max(1, uptime.Truncate(time.Second).Seconds())
+}
 
 // processAgeSeconds returns for how long a process has existed, or 0 if it is gone. Setting the clock does not change it.
 func processAgeSeconds(pid int) float64 {

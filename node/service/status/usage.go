@@ -92,7 +92,7 @@ func (u *Usage) Usage(ctx context.Context) (api.NodeUsage, error) {
 		defer cancel()
 		if used, err := u.usageOf(ctx, guests[i].machine, nics); err == nil {
 			found[i] = viewGuestUsage(ctx, guests[i].Guest, used)
-			found[i].UptimeSeconds = processAgeSeconds(guests[i].machine.Guard().QEMUPID())
+			found[i].UptimeSeconds = uptimeSeconds(guests[i].State().Record(), guests[i].machine.Guard().QEMUPID())
 			found[i].MemoryUsed = guests[i].machine.MemoryUsage.UsedFraction()
 			if age := replication.CurrentRPO(guests[i].State().Protector()); age > 0 {
 				seconds := age.Seconds()

@@ -113,7 +113,7 @@ func (t *grown) isReserved(uuid string, e registry.Entry) bool {
 func (t *grown) checkNameFree(all map[string]registry.Entry, uuid, name string) error {
 	for other, e := range all {
 		if other != uuid && e.Name == name && t.isReserved(other, e) {
-			return api.Errorf(api.Conflict, "a guest with that name already exists on node %s", e.Owner)
+			return api.Errorf(api.Conflict, "a guest with that name already exists on node %s", e.Owner).WithField("name")
 		}
 	}
 	return nil
