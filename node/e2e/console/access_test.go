@@ -66,7 +66,7 @@ func (u *user) testAccounts() {
 	u.fill("name", "robot")
 	u.click("dialog button", "Save")
 	u.awaitElement("dialog pre", "vmctl_")
-	u.click("dialog button", "Close")
+	u.click("dialog button", "I have stored")
 	u.awaitJobs()
 	u.click("button", "New user")
 	u.fill("name", "anna")

@@ -15,6 +15,11 @@ import (
 func (u *user) openForm(within, button string, values ...string) {
 	u.t.Helper()
 	u.click("[data-"+within+"] button", button)
+	u.fillForm(values...)
+}
+
+func (u *user) fillForm(values ...string) {
+	u.t.Helper()
 	for i := 0; i < len(values); i += 2 {
 		u.awaitElement("dialog [name="+values[i]+"]", "")
 		field := fmt.Sprintf("document.querySelector('dialog [name=%s]')", values[i])
@@ -39,6 +44,7 @@ func (u *user) confirm() {
 	u.t.Helper()
 	for command := range strings.Lines(u.readText("dialog .code pre")) {
 		cmd := exec.Command("sh", "-c", `vmctl() { "$0" --socket /nonexistent "$@"; }; `+command, u.VmctlPath)
+		cmd.Stdin = strings.NewReader(password + "\n")
 		if out, _ := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != 5 {
 			u.t.Errorf("%s: %s", command, out)
 		}
@@ -151,13 +157,13 @@ func (u *user) testBackups() {
 	u.openForm("card=Targets", "Add a target", "name", "nas", "url", "dir:"+u.Dir+"/nas")
 	u.confirm()
 	u.awaitElement("dialog", "shown only once")
-	u.click("dialog button", "Close")
+	u.click("dialog button", "I have stored")
 	u.awaitJobs()
 	u.openForm("card=Schedules", "Add a schedule", "vm", "till", "schedule", "weekly")
 	u.checkPage("schedule")
 	u.finishForm()
 	u.awaitElement("[data-card=Schedules]", "till")
-	u.openForm("card=Schedules", "Add a schedule", "vm", "till")
+	u.openForm("item='till to nas'", "Edit")
 	u.waitUntil("document.querySelector('dialog [name=schedule]').value === 'weekly'")
 	u.finishForm()
 	u.submitForm("item=till", "Back up")

@@ -163,7 +163,7 @@ func (u *user) checkPage(name string) {
 	if !loaded {
 		must(u.t, u.eval(string(axe), nil))
 	}
-	for _, width := range []int{390, 1440} {
+	for _, width := range []int{390, 1280} {
 		for _, scheme := range []string{"dark", "light"} {
 			var size [2]int
 			u.setViewport(width, 850, scheme)

@@ -22,7 +22,7 @@ func (u *user) testMigration() {
 	u.awaitElement(".flow.moves", "%")
 	u.screenshot("move-1440-light")
 	must(u.t, u.A.RemoveBandwidthLimit(u.t.Context()))
-	u.awaitElement(".job.good", "Migrated to a")
+	u.awaitElement(".job:is(.good, .warn)", "Migrated to a")
 	u.awaitElement("[data-guest=till][data-host=a]", "running")
 	u.awaitJobs()
 	u.vmctl(u.A, "vm", "set", "till", "--protection", "resume")

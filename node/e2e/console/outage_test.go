@@ -66,7 +66,7 @@ func (u *user) step(name string, run func()) {
 func (u *user) confirmWithResult(want string) {
 	u.t.Helper()
 	u.confirm()
-	if got := u.readText(".job.good, .job.bad, dialog [role=alert]"); !strings.Contains(got, want) {
+	if got := u.readText(".job:is(.good, .warn, .bad), dialog [role=alert]"); !strings.Contains(got, want) {
 		u.t.Fatalf("the result %q lacks %q", got, want)
 	}
 	u.awaitJobs()

@@ -3,6 +3,7 @@
 package console
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -35,10 +36,10 @@ func (u *user) testChecks() {
 	u.checkPage("checks")
 }
 
-// discardErrors drops the failed requests with the given status, which the browser logs as errors.
-func (u *user) discardErrors(status string) {
+// discardErrors drops the failed requests with the given statuses, which the browser logs as errors.
+func (u *user) discardErrors(statuses ...string) {
 	for _, entry := range u.browserErrors() {
-		if !strings.Contains(entry, "status of "+status) {
+		if !slices.ContainsFunc(statuses, func(status string) bool { return strings.Contains(entry, "status of "+status) }) {
 			u.t.Error(entry)
 		}
 	}
@@ -91,6 +92,9 @@ func (u *user) testLock() {
 	u.submitForm("card=General", "Edit", "locked", "")
 	u.awaitElement(".heading .badge", "locked")
 	u.awaitNoElement(".heading button", "Remove")
+	u.waitUntil(`document.querySelector('.heading [aria-disabled][title*=locked]')?.click() ?? document.querySelector('dialog')`)
+	u.awaitElement("dialog", "unlock it first")
+	u.click("dialog button", "Close")
 }
 
 // scanKey answers the open dialog as an authenticator app would.
@@ -100,9 +104,9 @@ func (u *user) scanKey() {
 }
 
 func (u *user) storeRecoveryCodes() []string {
-	u.awaitElement("h1", "Recovery codes of anna")
-	codes := strings.Fields(u.readText("main pre"))
-	u.click("button", "I have stored them")
+	u.awaitElement("dialog h2", "Recovery codes of anna")
+	codes := strings.Fields(u.readText("dialog.secret pre"))
+	u.click("button", "I have stored")
 	return codes
 }
 
@@ -135,7 +139,7 @@ func (u *user) testEnrolment() {
 	u.checkPage("second-factor")
 	u.scanKey()
 	u.click("dialog button", "Save")
-	u.awaitElement("h1", "Recovery codes")
+	u.awaitElement("dialog h2", "Recovery codes")
 	u.checkPage("recovery-codes")
 	codes = u.storeRecoveryCodes()
 

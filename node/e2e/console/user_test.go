@@ -69,7 +69,8 @@ func (u *user) waitUntil(script string) {
 // findScript returns a JavaScript expression for the first enabled element that matches selector
 // and contains text.
 func findScript(selector, text string) string {
-	return fmt.Sprintf(`[...document.querySelectorAll(%q)].find(e => !e.disabled && e.textContent.replaceAll('\u00a0', ' ').includes(%q))`, selector, text)
+	return fmt.Sprintf(`[...document.querySelectorAll(%q)].find(e => !e.disabled && !e.ariaDisabled &&
+		e.textContent.replaceAll('\u00a0', ' ').includes(%q))`, selector, text)
 }
 
 func (u *user) awaitElement(selector, text string) {
@@ -149,7 +150,7 @@ func (u *user) openPage(page string) {
 // if a job has failed.
 func (u *user) awaitJobs() {
 	u.t.Helper()
-	u.awaitNoElement(".job:not(.good, .bad)", "")
+	u.awaitNoElement(".job:not(.good, .warn, .bad)", "")
 	var failures []string
 	must(u.t, u.eval(`[...document.querySelectorAll('.job.bad')].map(e => e.innerText)`, &failures))
 	if len(failures) > 0 {

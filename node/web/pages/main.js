@@ -1,10 +1,13 @@
 // Entry point: establishes the session and selects the view.
 import { html, render, useEffect, useState } from './lib/ui.js';
-import { call, whenUnknown } from './lib/api.js';
+import { actFor, call } from './lib/api.js';
 import { usePair } from './lib/pair.js';
 import { useRoute } from './lib/route.js';
-import { enrolled, RecoveryCodes } from './parts/factor.js';
+import { endSession } from './lib/session.js';
+import { Boundary } from './parts/boundary.js';
+import { isEnrolled } from './parts/factor.js';
 import { Frame } from './parts/frame.js';
+import { Secrets } from './parts/secret.js';
 import { sections } from './parts/sections.js';
 import { Access } from './views/access.js';
 import { Account } from './views/account.js';
@@ -50,7 +53,7 @@ function Inside({ who, leave }) {
   const View = page === 'guests' && !name ? Guests : Object.hasOwn(views, page) ? views[page] : Pair;
   const may = role => roles.indexOf(who.role) >= roles.indexOf(role);
   return html`<${Frame} ...${{ who, leave, pair, page, name, may }}>
-    ${pair.status && html`<${View} key=${name} ...${{ pair, may, name, tab, who }} />`}
+    ${pair.status && html`<${Boundary} key=${`${page}/${name}`}><${View} ...${{ pair, may, name, tab, who }} /><//>`}
   <//>`;
 }
 
@@ -71,18 +74,22 @@ function arrive() {
 function Console() {
   const [who, setWho] = useState();
   const [failure, setFailure] = useState();
-  const withNewFactor = enrolled.use();
+  const enter = person => {
+    if (person) actFor(person);
+    setWho(person);
+  };
+  const enterByAddress = () => arrive().then(enter, error => { setFailure(error); setWho(null); });
+  useEffect(() => { enterByAddress(); }, []);
   useEffect(() => {
-    const enter = () => arrive().then(setWho, error => { setFailure(error); setWho(null); });
-    whenUnknown(() => setWho(null));
-    addEventListener('hashchange', () => location.hash.startsWith('#link=') && enter());
-    enter();
-  }, []);
-  if (withNewFactor) return html`<${RecoveryCodes} user=${withNewFactor} />`;
-  if (who === undefined) return null;
-  if (!who) return html`<${Login} enter=${person => { setFailure(null); setWho(person); }} failure=${failure} />`;
-  return html`<${Inside} who=${who} leave=${() => call('DELETE', '/session').then(() => setWho(null))} />`;
+    // A login link begins another session, so a page that has one is loaded anew.
+    const onLink = () => location.hash.startsWith('#link=') && (who ? endSession() : enterByAddress());
+    addEventListener('hashchange', onLink);
+    return () => removeEventListener('hashchange', onLink);
+  }, [who]);
+  if (isEnrolled.use() || who === undefined) return null;
+  if (!who) return html`<${Login} ...${{ enter, failure }} />`;
+  return html`<${Inside} who=${who} leave=${() => call('DELETE', '/session').then(endSession)} />`;
 }
 
 document.documentElement.lang = t.language;
-render(html`<${Console} />`, document.getElementById('console'));
+render(html`<${Console} /><${Secrets} />`, document.getElementById('console'));

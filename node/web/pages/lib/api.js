@@ -1,17 +1,18 @@
 // API client. A failed call throws an Error that carries the API's message and hint.
+import { endSession } from './session.js';
 import { t } from '../words.js';
 
-let unknown = () => {};
+let user; // the header for actFor, once somebody is logged in
 
-// whenUnknown registers the callback that runs when the session has expired.
-export function whenUnknown(then) { unknown = then; }
+// actFor names the user for whom the page is drawn. The console then refuses its calls under another user's cookie.
+export function actFor({ name, role }) { user = { 'Vmctl-User': String(new URLSearchParams({ name, role })) }; }
 
 const failure = said => Object.assign(new Error(said.message), said);
 
 export const ofGuest = (name, ...more) => '/v1/vms/' + [name, ...more].map(encodeURIComponent).join('/');
 
 const headersFor = ({ node, detach, name } = {}) => ({
-  ...node && { 'Vmctl-Node': node }, ...detach && { 'Vmctl-Detach': 'true' }, ...name && { 'Vmctl-Call': name },
+  ...user, ...node && { 'Vmctl-Node': node }, ...detach && { 'Vmctl-Detach': 'true' }, ...name && { 'Vmctl-Call': name },
 });
 
 // request sends a call. routing may name the node that serves it, and detach it from this page.
@@ -24,7 +25,7 @@ export async function request(method, path, body, signal, routing) {
     throw error.name === 'AbortError' ? error : new Error(t.noAnswer);
   }
   if (answer.ok) return answer;
-  if (answer.status === 401 && path !== '/session') unknown();
+  if (answer.status === 401 && user) endSession();
   const said = await answer.json().catch(() => null);
   throw failure(said?.error ?? { message: t.refused(answer.status) });
 }
@@ -51,7 +52,7 @@ export async function stream(method, path, body, signal, each, routing) {
 export const upload = (file, node, signal, onSent, path = '/v1/images/upload') => new Promise((done, fail) => {
   const sender = Object.assign(new XMLHttpRequest(), { responseType: 'json' });
   sender.open('PUT', `${path}?name=${encodeURIComponent(file.name)}`);
-  sender.setRequestHeader('Vmctl-Node', node);
+  Object.entries(headersFor({ node })).forEach(header => sender.setRequestHeader(...header));
   sender.upload.onprogress = ({ loaded }) => onSent(loaded);
   sender.onloadend = () => sender.status === 200 ? done(sender.response)
     : fail(failure(sender.response?.error ?? { message: sender.status ? t.refused(sender.status) : t.noAnswer }));

@@ -1,5 +1,7 @@
 // Live event streams of all nodes.
 import { stream } from './api.js';
+import { rehearsalOf } from './failover-card.js';
+import { useFailovers } from './failovers.js';
 import { pause, usePoll } from './poll.js';
 import { useEffect, useState } from './ui.js';
 
@@ -47,5 +49,14 @@ export function useEvents(pair, hours) {
   const theirs = useSource('&peer=true', hours, !pair.error && Boolean(pair.peer?.reachable));
   const since = Date.now() - hours * 3600e3;
   const once = new Map([...own, ...theirs, ...useAudit(pair, hours)].map(event => [`${event.node} ${event.sequence} ${event.at}`, event]));
-  return [...once.values()].filter(event => event.at >= since).sort((a, b) => a.at - b.at);
+  const failovers = useFailovers(pair, hours) ?? [];
+  return [...once.values()].filter(event => event.at >= since).sort((a, b) => a.at - b.at)
+    .map(event => event.severity === 'info' ? event : { ...event, rehearsal: rehearsalOf(event, failovers) });
+}
+
+// useBackupNews counts the events, on any node, that are about backups and have come since the page was opened.
+export function useBackupNews(pair) {
+  const own = useSource('', 0, !pair.error);
+  const theirs = useSource('&peer=true', 0, !pair.error && Boolean(pair.peer?.reachable));
+  return [...own, ...theirs].filter(event => event.kind.startsWith('backup-')).length;
 }

@@ -24,6 +24,26 @@ const rehearsals = t.rehearsals;
 export const isRehearsal = failover => failover.cause in rehearsals;
 
 /**
+ * isFailure is false for a rehearsal, and for the takeover of a stopped guest, which a command such as a start asks for.
+ * @param {Failover} failover
+ */
+export const isFailure = failover => !isRehearsal(failover) && failover.outcome !== 'stopped';
+
+/** How long after a rehearsal's end the former host may still report its effects, in ms. */
+const rehearsalMargin = 5000;
+
+/**
+ * rehearsalOf returns the name of the drill or self-test that explains an event, if there is one.
+ * @param {{ vm?: string, at: number }} event
+ * @param {Failover[]} failovers
+ */
+export function rehearsalOf(event, failovers) {
+  const found = failovers.find(failover => isRehearsal(failover) && failover.vm === event.vm
+    && event.at >= Date.parse(failover.last_contact ?? failover.claimed) && event.at <= Date.parse(failover.running ?? failover.time) + rehearsalMargin);
+  return found && rehearsals[found.cause];
+}
+
+/**
  * @param {string} from
  * @param {string} to
  */
@@ -33,7 +53,7 @@ export const secondsBetween = (from, to) => Math.max(0, Date.parse(to) - Date.pa
 export function cardOf(failover) {
   const { cause, last_contact: lastContact, claimed, time, running } = failover;
   const card = {
-    title: t.tookOver(failover.to, failover.vm, failover.from),
+    title: (failover.outcome === 'stopped' ? t.tookOverStopped : t.tookOver)(failover.to, failover.vm, failover.from),
     outcome: t.outcomes[failover.outcome],
     formerOwner: cause === 'manual' ? t.confirmedOff : t.noVote,
     decider: cause === 'manual' ? t.operator : t.thirdVote,

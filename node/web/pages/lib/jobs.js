@@ -1,5 +1,7 @@
 // Operations that the user has started and that are running or not yet dismissed. Jobs survive navigation.
 import { request, stream } from './api.js';
+import { warningsOf } from './results.js';
+import { askBeforeLeaving } from './session.js';
 import { shared } from './ui.js';
 import { t } from '../words.js';
 
@@ -11,41 +13,58 @@ export const changes = shared(0);
 const shownFor = 6000;
 
 // The agent cancels an operation when its client disconnects, unless it is detached, so warn before the page closes.
-addEventListener('beforeunload', event => jobs.get().some(job => !job.over && !job.detached) && event.preventDefault());
+askBeforeLeaving(() => jobs.get().some(job => !job.over && !job.detached));
 
 export const dismiss = id => jobs.set(jobs.get().filter(job => job.id !== id));
 
-// run executes work(tell, signal) as a job, and reports whether it succeeded. work reports progress
-// through tell, and may return { text, warnings, stays }. A result that stays is shown until the user dismisses it.
+// run executes work(tell, signal) as a job, and reports whether it succeeded. work reports progress through tell, and
+// calls tell.allowCancel to get the signal if the job is not cancellable from the start. It returns a response of the agent,
+// or { text, warnings, failure, stays }. A result that stays is shown until the user dismisses it. Warnings add up.
 export async function run(about, work) {
-  const id = crypto.randomUUID(), end = new AbortController();
-  const tell = news => jobs.set(jobs.get().map(job => job.id === id ? { ...job, ...news } : job));
-  jobs.set([...jobs.get(), { ...about, id, cancel: about.cancellable && (() => end.abort()) }]);
+  const id = crypto.randomUUID(), end = new AbortController(), cancel = () => end.abort(), warnings = new Set();
+  const update = news => {
+    news.warnings?.forEach(text => warnings.add(text));
+    jobs.set(jobs.get().map(job => job.id === id ? { ...job, ...news, warnings: [...warnings] } : job));
+  };
+  const allowCancel = () => {
+    update({ cancel });
+    return end.signal;
+  };
+  jobs.set([...jobs.get(), { ...about, id, cancel: about.cancellable && cancel }]);
   try {
-    const { text = t.done, warnings = [], stays } = await work(tell, end.signal) ?? {};
-    tell({ over: true, text, warnings });
-    if (!warnings.length && !stays) setTimeout(() => dismiss(id), shownFor);
-    return true;
+    const result = await work(Object.assign(update, { allowCancel }), end.signal) ?? {};
+    const error = result.failure && new Error(result.failure);
+    update({ over: true, text: result.text || t.done, warnings: warningsOf(result), error });
+    if (!warnings.size && !result.stays && !error) setTimeout(() => dismiss(id), shownFor);
+    return !error;
   } catch (error) {
-    tell({ over: true, error: end.signal.aborted ? new Error(t.cancelled) : error });
+    update({ over: true, error: end.signal.aborted ? { message: t.cancelled, hint: about.ifCancelled } : error });
     return false;
   } finally {
     changes.set(changes.get() + 1);
   }
 }
 
-// carryOut calls an endpoint that streams its phases, and returns the final message. It throws if the
-// stream ends before the phase "done". Only signal cancels the operation: it continues if the page is closed.
-export async function carryOut(path, options, signal, each) {
+// namedCall runs send(routing) as a call that only signal cancels: it continues if the page is closed.
+export async function namedCall(signal, node, send) {
   const name = crypto.randomUUID();
-  const cancel = () => request('DELETE', `/calls/${name}`).catch(() => {}); // the stream tells how it has ended
+  const cancel = () => request('DELETE', `/calls/${name}`).catch(() => {}); // the call tells how it has ended
   signal?.throwIfAborted();
   signal?.addEventListener('abort', cancel);
   try {
-    const last = await stream('POST', path, options, undefined, each, { name });
-    if (last?.phase !== 'done') throw new Error(t.brokenOff);
-    return last;
+    return await send({ name, node });
   } finally {
     signal?.removeEventListener('abort', cancel);
   }
+}
+
+// A disk move calls its phase "state".
+export const phaseOf = message => message?.phase ?? message?.state;
+
+// carryOut calls an endpoint that streams its phases, and returns the final message. It throws if the
+// stream ends before the phase "done".
+export async function carryOut(path, options, signal, each, node) {
+  const last = await namedCall(signal, node, routing => stream('POST', path, options, undefined, each, routing));
+  if (phaseOf(last) !== 'done') throw new Error(t.brokenOff);
+  return last;
 }

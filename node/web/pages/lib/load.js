@@ -44,7 +44,7 @@ export function useLive(guest, wanted, self) {
     const answer = await call('GET', guest.owner === self ? '/v1/usage' : '/v1/usage/others', undefined, signal);
     const usage = [answer].flat().find(one => one.node === guest.owner);
     if (!usage) return seen.points;
-    const now = { node: usage.node, at: Date.parse(usage.time), counters: usage.guests?.find(one => one.vm === guest.name) }, was = seen.last;
+    const now = { node: usage.node, at: Date.parse(usage.time), counters: usage.guests?.find(one => one.uuid === guest.uuid) }, was = seen.last;
     if (was?.node === now.node && now.at > was.at && now.counters?.cpu_seconds >= was.counters?.cpu_seconds) {
       const point = { time: usage.time, guests: [loadBetween(was.counters, now.counters, (now.at - was.at) / 1000)] };
       seen.points = [...seen.points, point].slice(-livePoints);

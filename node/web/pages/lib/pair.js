@@ -18,5 +18,6 @@ export function usePair() {
   return { status, self, hosts, peer, alarms: status.alarms ?? [], error, at };
 }
 
+export const acceptsGuests = host => host.reachable && !['maintenance', 'down', 'removed'].includes(host.state);
 export const isUp = guest => guest.state === 'running' || guest.state === 'paused';
 export const isProtected = guest => guest.protection.level !== 'none';

@@ -1,4 +1,4 @@
-// Converts the form for a new guest into an API spec and the equivalent command line.
+// Converts the form for a new guest into an API spec and the equivalent command line. Both leave to the agent what the user has not chosen.
 import { optionList, quoted, withoutEmpty, wordsOf } from './command.js';
 
 export function wishOf(form) {
@@ -10,7 +10,7 @@ export function wishOf(form) {
   if (form.firmware === 'secure') {
     spec.secure_boot = true;
     lines.push('--secure-boot');
-  } else if (form.firmware === 'uefi' || form.os !== 'linux') {
+  } else if (form.firmware) {
     plain('firmware');
     if (form.os !== 'linux') {
       spec.secure_boot = false;
@@ -41,7 +41,7 @@ export function wishOf(form) {
     spec.nics = [{ type: 'user' }];
     say('nic', 'user');
   }
-  plain('display', form.screen ? 'vnc' : 'none');
+  plain('display');
   ['kernel', 'initrd', 'append'].forEach(word => plain(word));
   if (form.user) {
     spec.cloud_init = { ...spec.cloud_init, user: form.user };
@@ -55,12 +55,15 @@ export function wishOf(form) {
     spec.cloud_init = { ...spec.cloud_init, ssh_keys: [form.key] };
     say('ssh-key', form.key);
   }
-  spec.protection = { level: form.protection };
-  say('protection', form.protection);
-  if (form.protection === 'resume' && !form.durable) {
+  if (form.protection) {
+    spec.protection = { level: form.protection };
+    say('protection', form.protection);
+  }
+  if (form.protection === 'resume' && form.durable === false) {
     spec.protection.durable = false;
     lines.push('--durable=false');
   }
+  if (form.force) lines.push('--force');
   if (form.start) lines.push('--start');
   return { spec, command: lines.join(' \\\n  ') };
 }

@@ -3,7 +3,7 @@
 /**
  * @typedef {Record<string, string>} Values The fields of a form, by name.
  * @typedef {(role: 'look' | 'operate' | 'administer') => boolean} May
- * @typedef {(news: { text?: string, progress?: number, detached?: boolean }) => void} Tell Reports the progress of a job.
+ * @typedef {(news: { text?: string, progress?: number, detached?: boolean, warnings?: string[] }) => void} Tell Reports the progress of a job.
  * @typedef {{ self: string, hosts: { name: string, reachable: boolean }[], status: { vms: Guest[] } }} Pair
  */
 

@@ -2,19 +2,23 @@
 import { html, useState } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { commandLine, withoutEmpty } from '../lib/command.js';
+import { useBackupNews } from '../lib/events.js';
 import { bytes, moment, seconds } from '../lib/format.js';
+import { backupOutcome, contentsOf, planOutcome, restoreEffect, restoreOutcome, trialOutcome, verification } from '../lib/results.js';
 import { to } from '../lib/route.js';
+import { attachAction } from './attach.js';
 import { Badge, Check, Field } from './bits.js';
-import { Card, choices, detached, Item, operate, useList } from './operate.js';
+import { Card, choices, currentGuests, detached, Item, operate, useList } from './operate.js';
 import { t } from '../words.js';
 import { instant as instantWords } from '../words/guest.js';
+import { stored, targets as targetWords } from '../words/results.js';
 
 export const ofTarget = (name, ...more) => ['/v1/backup/places', encodeURIComponent(name), ...more].join('/');
 const ofBackups = (uuid, action) => `/v1/backup/backups/${encodeURIComponent(uuid)}/${encodeURIComponent(action)}`;
 
-// Only an administrator may list the targets. An operator types the name.
-const TargetField = ({ targets, chosen }) => html`<${Field} label=${t.target} name="place" defaultValue=${chosen ?? ''}
-  ...${targets ? { options: choices(targets.map(target => target.name)), required: true } : { hint: t.targetHint }} />`;
+// The names are unknown while a target that hangs delays their list. The user then types one.
+const TargetField = ({ names, chosen }) => html`<${Field} label=${t.target} name="place" data-flag="to" defaultValue=${chosen ?? ''}
+  ...${names ? { options: choices(names), required: true } : { hint: t.targetHint }} />`;
 
 const captureFields = plan => html`<${Check} label=${t.withMemory} name="memory" defaultChecked=${!plan?.no_memory} />
   <${Check} label=${t.quiesce} name="quiesce" defaultChecked=${plan?.quiesce !== false} />`;
@@ -23,11 +27,12 @@ const quiesceChoice = (isTicked, plan) => (isTicked && plan?.quiesce === undefin
 const captureOptions = ({ memory, quiesce }, plan) => ({ no_memory: !memory, quiesce: quiesceChoice(quiesce, plan) });
 const captureFlags = ({ place, memory, quiesce }) => ({ to: place, 'no-memory': !memory, 'quiesce=false': !quiesce });
 
-export const backUp = (guest, targets) => operate({
+export const backUp = (guest, targetNames) => operate({
   title: t.backUpNamed(guest.name), verb: t.backUp,
-  fields: html`<${TargetField} targets=${targets} chosen=${guest.backup?.place} /><${Field} label=${t.description} name="description" />${captureFields()}`,
+  fields: html`<${TargetField} names=${targetNames} chosen=${guest.backup?.place} /><${Field} label=${t.description} name="description" />${captureFields()}`,
   command: values => commandLine('backup run', [guest.name], { ...captureFlags(values), description: values.description }),
-  work: (values, tell) => detached(ofGuest(guest.name, 'backup'), { place: values.place, description: values.description, ...captureOptions(values) }, tell),
+  work: async (values, tell) =>
+    backupOutcome(await detached(ofGuest(guest.uuid, 'backup'), { place: values.place, description: values.description, ...captureOptions(values) }, tell)),
 });
 
 const periods = Object.keys(t.keep);
@@ -41,18 +46,20 @@ function planInForce(targets, { place, vm }) {
 function ScheduleFields({ targets, guestNames }) {
   const [chosen, setChosen] = useState({ place: targets[0].name, vm: guestNames[0] });
   const choose = ({ target: { form } }) => setChosen({ place: form.elements.place.value, vm: form.elements.vm.value });
-  const plan = planInForce(targets, chosen) ?? { schedule: 'daily', keep: { daily: 7, weekly: 4 } };
+  const plan = planInForce(targets, chosen) ?? { schedule: 'daily', keep: {} };
   return html`<div class="fields" onInput=${choose}>
-      <${TargetField} targets=${targets} />
+      <${TargetField} names=${targets.map(target => target.name)} />
       <${Field} label=${t.guest} name="vm" options=${Object.fromEntries(guestNames.map(name => [name, name || t.allOthers]))} />
     </div>
     <${Field} label=${t.schedule} hint=${t.scheduleHint} name="schedule" defaultValue=${plan.schedule} required />
     <div class="fields three">${periods.map(period => html`
       <${Field} label=${t.keep[period]} name=${period} type="number" min="-1" defaultValue=${plan.keep[period] ?? ''} />`)}</div>
+    <small>${targetWords.keepHint}</small>
     ${captureFields(plan)}`;
 }
 
-function schedule(targets, guestNames) {
+// schedule adds or edits the schedule of one of the guests. The guest without a name stands for all others.
+function schedule(targets, guests, isNew) {
   const keep = (values, prefix) => withoutEmpty(Object.fromEntries(periods.map(period => [prefix + period, Number(values[period])])));
   // The command keeps what it does not name, so it must name what the form clears.
   const cleared = values => {
@@ -63,56 +70,86 @@ function schedule(targets, guestNames) {
     });
   };
   operate({
-    title: t.scheduleBackups,
-    fields: html`<${ScheduleFields} targets=${targets} guestNames=${guestNames} />`,
+    title: isNew ? t.addSchedule : t.editSchedule,
+    fields: html`<${ScheduleFields} targets=${targets} guestNames=${guests.map(guest => guest.name)} />`,
     command: values => commandLine('backup run', values.vm ? [values.vm] : [], {
       ...captureFlags(values), schedule: values.schedule, ...keep(values, 'keep-'), ...cleared(values),
     }),
-    work: values => call('PUT', ofTarget(values.place, 'plan'), {
-      vm: values.vm, schedule: values.schedule, keep: keep(values, ''), ...captureOptions(values, planInForce(targets, values)),
-    }),
+    work: async values => planOutcome(await call('PUT', ofTarget(values.place, 'plan'), {
+      vm: guests.find(guest => guest.name === values.vm).uuid, schedule: values.schedule, keep: keep(values, ''), if_absent: isNew,
+      ...captureOptions(values, planInForce(targets, values)),
+    })),
   });
 }
 
-const unschedule = (target, { vm }) => operate({
-  title: t.removeSchedule, verb: t.remove, danger: true,
-  command: () => commandLine('backup run', vm ? [vm] : [], { to: target.name, schedule: 'off' }),
-  work: () => call('PUT', ofTarget(target.name, 'plan'), { vm, off: true }),
+export const allOthers = { name: '', uuid: '' };
+
+const nameOfPlan = (target, plan) => t.toTarget(plan.removed_vm ? targetWords.ofRemoved(plan.removed_vm) : plan.vm || t.allOthers, target.name);
+
+// The plan of a removed guest has its UUID.
+const unschedule = (target, plan, guest) => operate({
+  title: t.removeSchedule, text: nameOfPlan(target, plan), verb: t.remove, danger: true,
+  command: () => commandLine('backup run', plan.vm ? [plan.vm] : [], { to: target.name, schedule: 'off' }),
+  work: async () => planOutcome(await call('PUT', ofTarget(target.name, 'plan'), { vm: guest?.uuid ?? plan.vm, off: true })),
 });
 
-// Schedules lists the schedules that apply to the named guests. The empty name stands for all others.
-export function Schedules({ targets, guestNames }) {
-  const plans = targets.flatMap(target => (target.plans ?? []).filter(plan => !plan.vm || guestNames.includes(plan.vm)).map(plan => [target, plan]));
+function Plan({ target, plan, guest }) {
+  const next = guest && target.next_runs?.[plan.schedule]?.[0];
+  return html`<${Item} name=${nameOfPlan(target, plan)}
+    details=${[
+      [plan.schedule, next && targetWords.nextRun(moment(next))],
+      [...periods.map(period => plan.keep[period] && `${t.keep[period]}: ${plan.keep[period]}`), plan.no_memory && t.disksOnly,
+        plan.quiesce === false && targetWords.notQuiesced],
+    ]}
+    actions=${[guest && [t.change, () => schedule([target], [guest], false)], [t.remove, () => unschedule(target, plan, guest)]]} />`;
+}
+
+// Schedules lists the schedules that apply to the guests. If those include allOthers, it lists all schedules.
+export function Schedules({ targets, guests }) {
+  const guestOf = plan => [allOthers, ...guests].find(guest => guest.name === plan.vm);
+  const plans = targets.flatMap(target => (target.plans ?? []).map(plan => ({ target, plan, guest: guestOf(plan) })))
+    .filter(({ guest }) => guest || guests.includes(allOthers));
+  const lacks = (target, guest) => !target.read_only && !target.plans?.some(plan => plan.vm === guest.name);
+  const openTargets = targets.filter(target => guests.some(guest => lacks(target, guest)));
+  const openGuests = [...new Set(openTargets.flatMap(target => guests.filter(guest => lacks(target, guest))))];
   return html`<${Card} title=${t.schedules} empty=${!plans.length && (targets.length ? t.noSchedules : t.noTargets)}
-    actions=${[targets.length > 0 && [t.addSchedule, () => schedule(targets, guestNames)]]}>
-    ${plans.map(([target, plan]) => html`<${Item} name=${t.toTarget(plan.vm || t.allOthers, target.name)}
-      details=${[[plan.schedule, ...periods.map(period => plan.keep[period] && `${t.keep[period]}: ${plan.keep[period]}`), plan.no_memory && t.disksOnly]]}
-      actions=${[[t.change, () => schedule([target], [plan.vm])], [t.remove, () => unschedule(target, plan)]]} />`)}
+    actions=${[openTargets.length > 0 && [t.addSchedule, () => schedule(openTargets, openGuests, true)]]}>
+    ${plans.map(one => html`<${Plan} ...${one} />`)}
   <//>`;
 }
 
-const restore = (name, { uuid, id, place, time }, exists) => operate({
-  title: t.restoreNamed(name), text: exists ? t.restoreBackupText(moment(time)) : t.recreateText(moment(time)), verb: t.restore, danger: exists,
-  fields: html`<${Field} label=${t.restoreAs} hint=${t.restoreAsHint} name="as" />
-    ${exists && html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />`}
-    <${Check} label=${t.bootInstead} name="boot" /><${Check} label=${t.startAfter} name="start" />
-    <${Check} label=${exists ? instantWords.optionAsNew : instantWords.option} name="instant" />`,
-  command: ({ as, keep, boot, start, instant }) => commandLine('backup restore', [name], {
-    id, from: place, as, 'discard-current': exists && !keep, 'no-memory': Boolean(boot), start: Boolean(start), instant: Boolean(instant),
-  }),
-  work: ({ as, keep, boot, start, instant }, tell) => detached(as ? ofBackups(uuid, 'clone') : ofGuest(uuid, 'restore-backup'),
-    { id, place, as, discard_current: exists && !keep, no_memory: Boolean(boot), start: Boolean(start), instant: Boolean(instant) }, tell),
-});
+// restore reverts a guest, or recreates it if it is absent.
+function restore(name, { uuid, id, place, time, memory }, guest) {
+  const exists = Boolean(guest);
+  const optionsOf = ({ keep, boot, start, instant, loss }) => ({
+    discard_current: exists && !keep, no_memory: Boolean(boot), start: Boolean(start), instant: Boolean(instant), accept_loss: Boolean(loss),
+  });
+  operate({
+    title: t.restoreNamed(name), verb: t.restore, danger: exists, guest, forcible: true,
+    text: exists ? `${t.restoreBackupText(moment(time))} ${restoreEffect(guest, memory)}` : t.recreateText(moment(time)),
+    fields: html`<${Field} label=${t.restoreAs} hint=${t.restoreAsHint} name="as" />
+      ${exists && html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />`}
+      ${memory && html`<${Check} label=${t.bootInstead} hint=${exists && restoreEffect(guest, false)} name="boot" data-flag="no-memory" />`}
+      <${Check} label=${t.startAfter} name="start" />
+      <${Check} label=${exists ? instantWords.optionAsNew : instantWords.option} name="instant" />
+      <${Check} label=${stored.acceptLoss} name="loss" data-flag="accept-loss" />`,
+    command: values => commandLine('backup restore', [name], {
+      id, from: place, as: values.as, ...Object.fromEntries(Object.entries(optionsOf(values)).map(([key, value]) => [key.replace('_', '-'), value])),
+    }),
+    work: async ({ as, ...values }, tell, _, force) => {
+      if (!exists && !as && (await currentGuests()).some(one => one.uuid === uuid)) throw new Error(t.changedMeanwhile(name));
+      const last = await detached(as ? ofBackups(uuid, 'clone') : ofGuest(uuid, 'restore-backup'), { id, place, as, ...optionsOf(values), force }, tell);
+      const guests = await currentGuests().catch(() => []); // the restore has succeeded nevertheless
+      return restoreOutcome(last, guests.find(one => as ? one.name === as : one.uuid === uuid));
+    },
+  });
+}
 
 const test = (name, { uuid, id, place }) => operate({
   title: t.testNamed(name), text: t.testText, verb: t.test,
-  fields: html`<${Field} label=${t.testConsole} name="prompt" defaultValue="login:" required />`,
+  fields: html`<${Field} label=${t.testConsole} name="prompt" data-flag="console" placeholder="login:" />`,
   command: ({ prompt }) => commandLine('backup test', [name], { id, from: place, console: prompt }),
-  work: async ({ prompt }, tell) => {
-    const last = await detached(ofBackups(uuid, 'test'), { id, place, console: prompt }, tell);
-    if (last.trial?.failed) throw new Error(last.trial.failed);
-    return last;
-  },
+  work: async ({ prompt }, tell) => trialOutcome(await detached(ofBackups(uuid, 'test'), { id, place, console: prompt }, tell)),
 });
 
 const remove = (name, { uuid, id, place, time }) => operate({
@@ -126,11 +163,11 @@ const staleAfter = 8 * 86400;
 
 // Freshness shows the age of a guest's last backup, and the result of its last restore test.
 export function Freshness({ guest: { backup } }) {
-  if (!backup?.time) return html`<${Badge} tone="warn">${t.neverBackedUp}<//>`;
-  const { tried } = backup;
+  const unscheduled = backup?.unscheduled && html`<${Badge} tone="warn">${t.unscheduled}<//>`;
+  if (!backup?.time) return html`<${Badge} tone="warn">${t.neverBackedUp}<//>${unscheduled}`;
+  const { tone, text } = verification(backup);
   return html`<${Badge} tone=${backup.age_seconds > staleAfter ? 'warn' : 'good'}>${t.backedUp(seconds(Math.max(1, backup.age_seconds)), backup.place)}<//>
-    <${Badge} tone=${!tried ? 'idle' : tried.failed ? 'bad' : 'good'}>
-      ${!tried ? t.neverVerified : tried.failed ? t.testFailed(tried.failed) : t.verified(moment(tried.time))}<//>`;
+    <${Badge} tone=${tone}>${text}<//>${unscheduled}`;
 }
 
 export const CopyAge = ({ copy: { state, age_seconds: age } }) => html`<${Badge} tone=${{ replicating: 'good', late: 'bad' }[state] ?? 'idle'}>
@@ -147,36 +184,50 @@ export const Copies = ({ copies }) => copies?.length > 0 && html`<${Card} title=
 
 const pageSize = 20;
 
+export const ListWarnings = ({ list }) => [...Object.entries(list?.away ?? {}).map(away => away.join(': ')), ...list?.warnings ?? []]
+  .map(text => html`<p class="note warn">${text}</p>`);
+
 // BackupList shows the newest backups first. guest is absent for the backups of removed guests.
-export function BackupList({ list, backups, guest, may }) {
+export function BackupList({ backups, guest, guests, may }) {
   const [shown, setShown] = useState(pageSize);
   return html`
-    ${[...Object.entries(list?.away ?? {}).map(away => away.join(': ')), ...list?.warnings ?? []].map(text => html`<p class="note warn">${text}</p>`)}
     ${backups?.toSorted((a, b) => Date.parse(b.time) - Date.parse(a.time)).slice(0, shown).map(backup => {
       const name = guest?.name ?? backup.vm;
       return html`<${Item} name=${guest ? moment(backup.time) : `${name}, ${moment(backup.time)}`}
-        details=${[backup.description, [backup.place, backup.memory ? t.hasMemory : t.disksOnly, bytes(backup.bytes), backup.foreign && backup.origin]]}
+        details=${[backup.description, [backup.id.slice(0, 8), backup.place, contentsOf(backup), bytes(backup.bytes), backup.foreign && backup.origin]]}
         actions=${[
-          may('administer') && [t.restore, () => restore(name, backup, Boolean(guest))], may('operate') && [t.test, () => test(name, backup)],
-          may('administer') && [t.remove, () => remove(name, backup)],
+          may('administer') && [t.restore, () => restore(name, backup, guest)], may('operate') && [t.test, () => test(name, backup)],
+          may('administer') && attachAction(`${name}, ${moment(backup.time)}`, backup, guests), may('administer') && [t.remove, () => remove(name, backup)],
         ]} />`;
     })}
     ${backups?.length > shown && html`<button onClick=${() => setShown(shown + pageSize)}>${t.olderBackups}</button>`}`;
 }
 
-// Every poll lists a repository, which costs S3 requests, so backups are polled rarely.
-export const pollEvery = 300000;
+// Every poll lists a repository, which costs S3 requests, so backups are polled rarely, and when an event tells of a change.
+const pollEvery = 300000;
 
-export function GuestBackups({ guest, may }) {
-  const { value: list, error } = useList(`/v1/backup/backups?vm=${guest.uuid}`, pollEvery);
-  const targets = useList(may('administer') && '/v1/backup/places', pollEvery).value;
-  const backups = list && (list.backups ?? []);
-  return html`<${Card} title=${t.backups} error=${targets?.length !== 0 && error}
-    empty=${targets?.length === 0 && html`<a href=${to('backups')}>${t.addTarget}</a>`}
-    actions=${[may('operate') && targets?.length !== 0 && [t.backUp, () => backUp(guest, targets)]]}>
+// useBackups returns the list of backups and, for an admin, the targets. Every role learns the targets' names.
+export function useBackups(pair, may, query = '') {
+  const news = useBackupNews(pair);
+  const backups = useList(`/v1/backup/backups${query}`, pollEvery, undefined, news);
+  const targets = useList(may('administer') && '/v1/backup/places', pollEvery, undefined, news);
+  const hasNoTarget = targets.value ? targets.value.length === 0 : backups.error?.code === 'not_found';
+  return {
+    list: backups.error ? undefined : backups.value, listError: !hasNoTarget && backups.error, targets: targets.value, targetsError: targets.error, hasNoTarget,
+    targetNames: targets.value?.filter(target => !target.read_only).map(target => target.name) ?? backups.value?.places,
+  };
+}
+
+export function GuestBackups({ guest, pair, may }) {
+  const { list, listError, targets, targetNames, hasNoTarget } = useBackups(pair, may, `?vm=${guest.uuid}`);
+  return html`<${Card} title=${t.backups} error=${listError}
+    empty=${hasNoTarget && (may('administer') ? html`<a href=${to('backups')}>${t.addTarget}</a>` : t.askForTarget)}
+    actions=${[may('operate') && !hasNoTarget && [t.backUp, () => backUp(guest, targetNames)]]}>
       <div class="row"><${Freshness} guest=${guest} /></div>
-      <${BackupList} ...${{ list, backups, guest, may }} />
+      ${guest.backup?.waiting && html`<p class="quiet">${t.waitingFor(guest.backup.waiting.join(', '))}</p>`}
+      <${ListWarnings} list=${list} />
+      <${BackupList} backups=${list?.backups} guests=${pair.status.vms} ...${{ guest, may }} />
     <//>
     <${Copies} copies=${guest.dr && [guest.dr]} />
-    ${targets && html`<${Schedules} targets=${targets} guestNames=${[guest.name]} />`}`;
+    ${targets && html`<${Schedules} targets=${targets} guests=${[guest]} />`}`;
 }

@@ -1,5 +1,5 @@
 // Small components that several views share.
-import { html, useId, useState } from '../lib/ui.js';
+import { createContext, html, useContext, useId, useState } from '../lib/ui.js';
 import { Icon } from './icon.js';
 import { t } from '../words.js';
 
@@ -12,8 +12,14 @@ export const Bar = ({ part, label }) => html`
     <div style=${{ width: `${Math.min(1, part ?? 0.3) * 100}%` }}></div>
   </div>`;
 
-export const Failure = ({ error }) => error && html`
-  <div class="note bad" role="alert"><p>${error.message}</p>${error.hint && html`<p>${error.hint}</p>`}</div>`;
+// withCode sets the commands in a message of the agent, which stand between backticks.
+export const withCode = text => text.split('`').map((part, i) => i % 2 ? html`<code>${part}</code>` : part);
+
+export const Failure = ({ error, id }) => error && html`
+  <div class="note bad" role="alert" id=${id}><p>${withCode(error.message)}</p>${error.hint && html`<p>${withCode(error.hint)}</p>`}</div>`;
+
+// Refused holds the refusal of a form, which the field that it names shows.
+export const Refused = createContext();
 
 export const Empty = ({ children }) => html`<div class="empty">${children}</div>`;
 
@@ -22,7 +28,8 @@ export const List = ({ rows }) => html`<dl class="facts">
 
 // Field is a labelled input. With options, given as { value: label }, it is a drop-down list.
 export function Field({ label, hint, options, lines, ...rest }) {
-  const id = useId(), all = { id, 'aria-describedby': hint && `${id}-hint`, ...rest };
+  const id = useId(), refusal = useContext(Refused), error = refusal?.field && refusal.field === rest.name && refusal;
+  const all = { id, 'aria-describedby': error ? `${id}-error` : hint && `${id}-hint`, 'aria-invalid': error ? true : undefined, ...rest };
   const typed = { autocomplete: 'off', autocapitalize: 'none', spellcheck: false, ...all };
   const choice = () => html`<select ...${all}>${Object.entries(options).map(([value, words]) => html`
     <option value=${value} defaultSelected=${value === rest.defaultValue}>${words}</option>`)}</select>`;
@@ -30,10 +37,12 @@ export function Field({ label, hint, options, lines, ...rest }) {
     <label for=${id}>${label}</label>
     ${options ? choice() : lines ? html`<textarea rows=${lines} ...${typed} />` : html`<input ...${typed} />`}
     ${hint && html`<small id="${id}-hint">${hint}</small>`}
+    <${Failure} error=${error} id="${id}-error" />
   </div>`;
 }
 
-export const Check = ({ label, ...rest }) => html`<label class="check"><input type="checkbox" ...${rest} />${label}</label>`;
+export const Check = ({ label, hint, ...rest }) => html`<label class="check"><input type="checkbox" ...${rest} />${label}</label>
+  ${hint && html`<small class="of-check">${hint}</small>`}`;
 
 // Switch is a segmented control. Its options are [value, label] pairs.
 export const Switch = ({ label, options, value, choose }) => html`

@@ -39,8 +39,8 @@ function edit(spec) {
   });
 }
 
-/** @param {{ spec: Spec }} props */
-export const BootOrder = ({ spec }) => !spec.kernel && devicesOf(spec).length > 0 && html`
-  <${Card} title=${boot.title} actions=${[[t.change, () => edit(spec)]]}>
+/** @param {{ spec: Spec, nextSpec: Spec }} props */
+export const BootOrder = ({ spec, nextSpec }) => !spec.kernel && devicesOf(spec).length > 0 && html`
+  <${Card} title=${boot.title} actions=${[[t.change, () => edit(nextSpec)]]}>
     <p>${spec.boot?.map(labelOf).join(' → ') || boot.standard}</p>
   <//>`;

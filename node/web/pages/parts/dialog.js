@@ -1,6 +1,9 @@
 // The modal dialog. Only one is open at a time.
 import { html, shared, useLayoutEffect, useRef, useState } from '../lib/ui.js';
-import { Bar, Code, Failure, submitted, valuesOf } from './bits.js';
+import { advisesForce } from '../lib/refusal.js';
+import { Bar, Check, Code, Failure, Refused, submitted, valuesOf } from './bits.js';
+import { Boundary } from './boundary.js';
+import { refill, refusalIn } from './refusal.js';
 import { t } from '../words.js';
 
 const question = shared(null);
@@ -8,12 +11,27 @@ const question = shared(null);
 // ask opens a dialog with { title, text, fields, verb, danger }, and resolves to the field values, or to
 // null if the user cancels. Without verb, the dialog has only a Close button. command(values) returns the equivalent
 // command line. With attempt(values, isOpen), the dialog closes only once that has succeeded, and shows its error.
+// A form that is forcible gains the field force when a refusal advises that. earlier has the { values, error } of a failed attempt.
 export const ask = what => new Promise(answer => question.set({ ...what, answer }));
 
 function Question({ asked }) {
-  const dialog = useRef(), [command, setCommand] = useState(), [attempt, setAttempt] = useState({});
-  const showCommand = () => setCommand(asked.command?.(valuesOf(dialog.current.firstElementChild)));
-  useLayoutEffect(() => { dialog.current.showModal(); showCommand(); }, []);
+  const dialog = useRef(), form = useRef(), defaults = useRef();
+  const [command, setCommand] = useState(), [attempt, setAttempt] = useState({}), [offersForce, setOffersForce] = useState(false);
+  const showCommand = () => setCommand(asked.command?.(valuesOf(form.current)));
+  const showRefusal = error => {
+    if (!form.current) return;
+    if (asked.forcible && advisesForce(error)) setOffersForce(true);
+    setAttempt({ error: refusalIn(form.current, error, defaults.current) });
+  };
+  useLayoutEffect(() => {
+    dialog.current.showModal();
+    defaults.current = valuesOf(form.current);
+    if (asked.earlier) {
+      refill(form.current, asked.earlier.values);
+      showRefusal(asked.earlier.error);
+    }
+    showCommand();
+  }, []);
   const end = values => {
     dialog.current?.close();
     if (question.get() === asked) question.set(null);
@@ -22,16 +40,17 @@ function Question({ asked }) {
   const submit = values => {
     if (!asked.attempt) return end(values);
     setAttempt({ busy: true });
-    return asked.attempt(values, () => question.get() === asked).then(() => end(values), error => setAttempt({ error }));
+    return asked.attempt(values, () => question.get() === asked).then(() => end(values), showRefusal);
   };
   return html`<dialog ref=${dialog} aria-labelledby="question" onCancel=${() => end(null)}>
-    <form class="stack" onInput=${showCommand} onSubmit=${submitted(submit)}>
+    <form class="stack" ref=${form} data-forcible=${asked.forcible} onInput=${showCommand} onSubmit=${submitted(submit)}>
       <h2 id="question">${asked.title}</h2>
       ${asked.text && html`<p class="quiet">${asked.text}</p>`}
-      ${asked.fields}
+      <${Refused.Provider} value=${attempt.error}><${Boundary}>${asked.fields}<//><//>
+      ${offersForce && html`<${Check} label=${t.skipCheck} name="force" />`}
       ${command && html`<div class="stack tight"><small>${t.sameAsCommand}</small><${Code} text=${command} /></div>`}
       ${attempt.busy && html`<${Bar} label=${asked.title} />`}
-      <${Failure} error=${attempt.error} />
+      <${Failure} error=${!attempt.error?.field && attempt.error} />
       <div class="row end">
         <button type="button" onClick=${() => end(null)}>${asked.verb && !attempt.busy ? t.cancel : t.close}</button>
         ${asked.verb && html`<button disabled=${attempt.busy} class=${asked.danger ? 'danger' : 'primary'}>${asked.verb}</button>`}

@@ -27,13 +27,14 @@ const runDrill = guest => operate({
   title: drill.named(guest.name),
   text: drill.text,
   verb: drill.verb,
+  guest,
   fields: html`
     <${Check} label=${drill.abrupt} name="abrupt" required=${guest.protection.level === 'restart'} />
     <${Check} label=${drill.stay} name="stay" />`,
   command: values => commandLine('ha drill', [guest.name], optionsOf(values)),
   work: async (values, tell) => {
     const report = (/** @type {Progress} */ progress) => tell({ detached: true, text: outcomeOf(progress) });
-    const last = await carryOut(`/drills/${encodeURIComponent(guest.name)}`, optionsOf(values), undefined, report);
+    const last = await carryOut(`/drills/${encodeURIComponent(guest.uuid)}`, optionsOf(values), undefined, report);
 
     const wayBack = values.stay ? '' : ` ${drill.returned(last.drill.from)}`;
     return { text: outcomeOf(last) + wayBack, stays: true };

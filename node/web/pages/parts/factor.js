@@ -2,13 +2,22 @@
 import { html, shared } from '../lib/ui.js';
 import { call } from '../lib/api.js';
 import { usePoll } from '../lib/poll.js';
+import { endSession, outlastSession } from '../lib/session.js';
 import { Code, Failure, Field } from './bits.js';
 import { ask } from './dialog.js';
+import { showSecret } from './secret.js';
 import { t } from '../words.js';
 import { account } from '../words/account.js';
 
-// enrolled is the account whose recovery codes are yet to be stored. They must outlast the session, which the new factor ends.
-export const enrolled = shared(null);
+// isEnrolled hides the console once the user's new factor has ended the session, while the recovery codes are still shown.
+export const isEnrolled = shared(false);
+
+/**
+ * @param {{ name: string, recovery: { codes: string[] } }} user
+ */
+const showCodes = user => showSecret({
+  title: account.codesOf(user.name), text: `${account.codesText} ${account.logInAgain}`, secret: user.recovery.codes.join('\n'),
+});
 
 /** @param {{ name: string }} props */
 function Key({ name }) {
@@ -24,14 +33,14 @@ function Key({ name }) {
 /**
  * @param {string} name
  * @param {unknown} proof The fields with which the user proves who they are.
- * @param {(values: import('../lib/types.js').Values) => Promise<object>} save
+ * @param {(values: import('../lib/types.js').Values) => Promise<unknown>} save
  */
 const enrol = (name, proof, save) => ask({
   title: account.addFor(name),
   text: account.scan,
   verb: t.save,
   fields: html`<${Key} name=${name} />${proof}`,
-  attempt: (/** @type {Record<string, string>} */ values) => save(values).then(enrolled.set),
+  attempt: save,
 });
 
 /**
@@ -42,20 +51,16 @@ export function enrolSelf(name, hasFactor) {
   const proof = html`
     <${Field} label=${t.password} name="password" type="password" autocomplete="current-password" required />
     ${hasFactor && html`<${Field} label=${account.oldCode} name="old_code" required />`}`;
-  return enrol(name, proof, values => call('POST', '/session/totp', values));
+
+  return enrol(name, proof, values => outlastSession(async () => {
+    const user = await call('POST', '/session/totp', values);
+    isEnrolled.set(true);
+    await showCodes(user);
+    endSession();
+  }));
 }
 
 /** @param {string} name */
-export const enrolOther = name =>
-  enrol(name, null, ({ secret, code }) => call('POST', '/v1/accounts', { name, user: true, change_totp: { secret, one_time_password: code } }));
-
-/** @param {{ user: { name: string, recovery: { codes: string[] } } }} props */
-export const RecoveryCodes = ({ user }) => html`<main class="login">
-  <section class="card stack">
-    <h1>${account.codesOf(user.name)}</h1>
-    <p>${account.codesText}</p>
-    <${Code} text=${user.recovery.codes.join('\n')} />
-    <p class="quiet">${account.logInAgain}</p>
-    <button class="primary" onClick=${() => enrolled.set(null)}>${account.stored}</button>
-  </section>
-</main>`;
+export const enrolOther = name => enrol(name, null, async ({ secret, code }) => {
+  showCodes(await call('POST', '/v1/accounts', { name, user: true, change_totp: { secret, one_time_password: code } }));
+});

@@ -7,8 +7,8 @@ import { partnerOf } from '../lib/guests.js';
 import { run } from '../lib/jobs.js';
 import { coverOf, isProtected } from '../lib/pair.js';
 import { Badge, List } from './bits.js';
-import { ask } from './dialog.js';
 import { ImageField } from './images.js';
+import { operate } from './operate.js';
 import { t } from '../words.js';
 import { network } from '../words/network.js';
 
@@ -21,27 +21,24 @@ function poolsOf(guest, name) {
 }
 
 // PATCH replaces the whole list of drives, so setDrive fetches the current list first.
-function setDrive(guest, number, drive, title) {
-  run({ title }, async () => {
-    const { spec } = await call('GET', ofGuest(guest.name));
-    return call('PATCH', ofGuest(guest.name), { cdroms: spec.cdroms.with(number, drive) });
-  });
+async function setDrive(guest, number, drive) {
+  const { spec } = await call('GET', ofGuest(guest.uuid));
+  if (!spec.cdroms?.[number]) throw new Error(t.changedMeanwhile(guest.name));
+  return call('PATCH', ofGuest(guest.uuid), { cdroms: spec.cdroms.with(number, drive) });
 }
 
-async function insert(guest, number) {
-  const fields = html`<${ImageField} label=${t.cdImage} node=${guest.owner} name="image" required />`;
-  const drive = await ask({
-    title: t.insertCD, fields, verb: t.insert,
-    command: ({ image }) => commandLine('vm cdrom', [guest.name, image || 'FILE'], { drive: number && number + 1 }),
-  });
-  if (drive) setDrive(guest, number, drive, t.insertCD);
-}
+const insert = (guest, number) => operate({
+  title: t.insertCD, verb: t.insert,
+  fields: html`<${ImageField} label=${t.cdImage} node=${guest.owner} name="image" required />`,
+  command: ({ image }) => commandLine('vm cdrom', [guest.name, image || 'FILE'], { drive: number && number + 1 }),
+  work: drive => setDrive(guest, number, drive),
+});
 
 const Drive = ({ guest, drive, number, may }) => html`<div class="row drive">
   <span class="grow" title=${drive.image}>${drive.image?.split('/').pop() ?? t.emptyDrive}</span>
   ${may('administer') && html`
     <button class="small" onClick=${() => insert(guest, number)}>${t.insert}</button>
-    ${drive.image && html`<button class="small" onClick=${() => setDrive(guest, number, {}, t.ejectCD)}>${t.eject}</button>`}`}
+    ${drive.image && html`<button class="small" onClick=${() => run({ title: t.ejectCD }, () => setDrive(guest, number, {}))}>${t.eject}</button>`}`}
 </div>`;
 
 export function Facts({ guest, spec, may }) {

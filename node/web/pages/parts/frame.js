@@ -21,13 +21,12 @@ function turnLight() {
   localStorage.setItem('scheme', root.style.colorScheme);
 }
 
-function Silence({ pair: { self, peer, at } }) {
-  const addr = peer?.paths?.at(-1)?.addr ?? peer?.addr; // the first path may be a direct cable
-  const other = addr && `https://${addr.replace(/:\d+$/, '')}:${location.port || 443}/`;
+function Silence({ pair: { self, hosts = [], at } }) {
+  const others = hosts.filter(host => host.name !== self && host.reachable && host.console);
   return html`<div class="note bad silence" role="alert">
     <strong>${t.noContact}</strong>
     <p>${at ? t.stale(self, clock(at)) : t.noAnswer}</p>
-    ${other && html`<a href=${other}>${t.tryOther(peer.name)}</a>`}
+    ${others.map(host => html`<p><a href=${host.console.url}>${t.tryOther(host.name)}</a></p>`)}
   </div>`;
 }
 

@@ -10,28 +10,33 @@ import { Card, choices, detached, Item, operate, useList } from './operate.js';
 import { orAtNextStart } from './pending.js';
 import { t } from '../words.js';
 import { network } from '../words/network.js';
+import { stored } from '../words/results.js';
 
 const addDisk = (guest, pools) => operate({
-  title: t.addDisk, verb: t.add,
+  title: t.addDisk, verb: t.add, forcible: true,
   fields: html`<${Field} label=${t.diskSize} hint=${t.sizeHint} name="size" />
     <${ImageField} label=${t.diskImage} hint=${t.blankDiskHint} name="image" node=${guest.owner} />
     <${Field} label=${t.pool} name="pool" options=${{ '': t.defaultPool, ...pools }} />`,
   command: values => commandLine('vm disk add', [guest.name, optionList(values) || 'SIZE'], { pending: true }),
-  work: values => orAtNextStart('POST', guest.uuid, withoutEmpty(values), 'disks'),
+  work: (values, tell, signal, force) => {
+    if (!values.size && !values.image) throw Object.assign(new Error(t.needsSize), { field: 'size' });
+    return orAtNextStart('POST', guest.uuid, withoutEmpty(values), { list: 'disks', force });
+  },
 });
 
 const resizeDisk = (guest, disk) => operate({
-  title: t.resizeNamed(disk.name), verb: t.resize,
+  title: t.resizeNamed(disk.name), verb: t.resize, forcible: true,
   fields: html`<${Field} label=${t.diskSize} hint=${t.resizeHint} name="size" defaultValue=${disk.size ?? ''} required />`,
   command: ({ size }) => commandLine('vm disk resize', [guest.name, disk.name, size || 'SIZE']),
-  work: values => call('POST', ofGuest(guest.uuid, 'disks', disk.name, 'resize'), values),
+  work: (values, tell, signal, force) => call('POST', `${ofGuest(guest.uuid, 'disks', disk.name, 'resize')}?force=${force}`, values),
 });
 
-const moveDisk = (guest, disk, pools) => operate({
+const moveDisk = (guest, disk, pools, current) => operate({
   title: t.moveNamed(disk.name), verb: t.moveDisk,
-  fields: html`<${Field} label=${t.pool} name="pool" options=${pools} /><${Check} label=${t.moveReplica} name="replica" />`,
+  fields: html`<${Field} label=${t.pool} name="pool" options=${pools} defaultValue=${Object.keys(pools).find(pool => pool !== current)} />
+    <${Check} label=${t.moveReplica} name="replica" />`,
   command: ({ pool, replica }) => commandLine('vm disk move', [guest.name, disk.name, pool], { replica: Boolean(replica) }),
-  work: ({ pool, replica }, tell) => detached(ofGuest(guest.name, 'disks', disk.name, 'move'), { pool, replica: Boolean(replica) }, tell),
+  work: ({ pool, replica }, tell) => detached(ofGuest(guest.uuid, 'disks', disk.name, 'move'), { pool, replica: Boolean(replica) }, tell),
 });
 
 const removeDisk = (guest, disk) => operate({
@@ -45,7 +50,16 @@ const addDrive = guest => operate({
   title: t.addDrive, verb: t.add,
   fields: html`<${ImageField} label=${t.cdImage} name="image" node=${guest.owner} required />`,
   command: ({ image }) => commandLine('vm set', [guest.name], { cdrom: image || 'FILE', pending: true }),
-  work: drive => orAtNextStart('PATCH', guest.uuid, { cdroms: [drive] }),
+  work: drive => patchList(guest.uuid, 'cdroms', drives => {
+    if (drives.length > 0) throw new Error(t.hasDrive); // the command would replace it
+    return [drive];
+  }),
+});
+
+const detachStored = (guest, { name }) => operate({
+  title: stored.detachNamed(name), verb: stored.detach,
+  command: () => commandLine('vm disk rm', [guest.name, name]),
+  work: () => call('DELETE', ofGuest(guest.uuid, 'disks', name)),
 });
 
 export function Disks({ guest, spec }) {
@@ -53,12 +67,16 @@ export function Disks({ guest, spec }) {
   return html`<${Card} title=${t.disks} actions=${[[t.addDisk, () => addDisk(guest, pools)], !spec.cdroms?.length && [t.addDrive, () => addDrive(guest)]]}>
     ${spec.disks?.filter(disk => !['firmware', 'tpm'].includes(disk.bus)).map(disk => {
       const file = guest.disks?.find(one => one.name === disk.name) ?? {};
-      return html`<${Item} name=${disk.name} details=${[[sizeAndUse(file, disk.size), disk.bus ?? 'virtio', t.inPools(file.pool, file.replica_pool, file.shared)]]}
+      return html`<${Item} name=${disk.name} details=${[
+        [sizeAndUse(file, disk.size), disk.bus ?? 'virtio', t.inPools(file.pool, file.replica_pool, file.shared)],
+        file.displaced && (file.returning ? t.returning : t.displaced), file.warning]}
         actions=${[
-        [t.resize, () => resizeDisk(guest, disk)], Object.keys(pools).length > 1 && [t.moveDisk, () => moveDisk(guest, disk, pools)],
+        [t.resize, () => resizeDisk(guest, disk)], Object.keys(pools).length > 1 && [t.moveDisk, () => moveDisk(guest, disk, pools, file.pool)],
         [t.remove, () => removeDisk(guest, disk)],
       ]} />`;
     })}
+    ${spec.attachments?.map(disk => html`<${Item} name=${disk.name} details=${[[disk.size, stored.attached(disk.disk, disk.snapshot.slice(0, 8))]]}
+      actions=${[[stored.detach, () => detachStored(guest, disk)]]} />`)}
   <//>`;
 }
 
@@ -75,12 +93,12 @@ function nicFields(nic) {
   ${Object.entries(network.permissions).map(([name, label]) => html`<${Check} ...${{ name, label }} defaultChecked=${Boolean(form[name])} />`)}`;
 }
 
-const addNIC = spec => operate({
-  title: t.addNIC, verb: t.add, fields: nicFields({ bridge: 'br0' }),
+const addNIC = (spec, bridge) => operate({
+  title: t.addNIC, verb: t.add, forcible: true, fields: nicFields(bridge ? { bridge } : { type: 'user' }),
   command: values => commandLine('vm nic add', [spec.name, optionText(changedOptions({}, values)) || 'NIC'], { pending: true }),
-  work: values => {
-    if (values.kind !== 'user' && !values.attachment) throw new Error(network.needsName);
-    return orAtNextStart('POST', spec.uuid, changedOptions({}, values), 'nics');
+  work: (values, tell, signal, force) => {
+    if (values.kind !== 'user' && !values.attachment) throw Object.assign(new Error(network.needsName), { field: 'attachment' });
+    return orAtNextStart('POST', spec.uuid, changedOptions({}, values), { list: 'nics', force });
   },
 });
 
@@ -93,7 +111,10 @@ async function patchList(uuid, key, change) {
 const editNIC = (spec, nic) => operate({
   title: t.changeNamed(nic.mac), fields: nicFields(nic),
   command: values => commandLine('vm nic set', [spec.name, nic.mac, optionText(changedOptions(nic, values)) || 'OPTIONS'], { pending: true }),
-  work: values => patchList(spec.uuid, 'nics', nics => nics.map(one => one.mac === nic.mac ? withOptions(one, changedOptions(nic, values)) : one)),
+  work: values => patchList(spec.uuid, 'nics', nics => {
+    if (!nics.some(one => one.mac === nic.mac)) throw new Error(t.changedMeanwhile(spec.name));
+    return nics.map(one => one.mac === nic.mac ? withOptions(one, changedOptions(nic, values)) : one);
+  }),
 });
 
 const removeNIC = (spec, { mac }) => operate({
@@ -102,12 +123,16 @@ const removeNIC = (spec, { mac }) => operate({
   work: () => call('DELETE', ofGuest(spec.uuid, 'nics', mac)),
 });
 
-export const NICs = ({ spec }) => html`<${Card} title=${t.nics} actions=${[[t.addNIC, () => addNIC(spec)]]}>
-  ${spec.nics?.map(nic => html`<${Item} name=${nic.network ?? nic.bridge ?? nic.tap ?? t.networks.user}
-    details=${[[nic.mac, nic.model ?? 'virtio', nic.vlan && `${t.vlan} ${nic.vlan}`,
-      formOf(nic).trunk && `${network.trunk}: ${nic.trunk}`], Object.keys(network.permissions).map(key => nic[key] && network.permissions[key])]}
-    actions=${[!nic.tap && [t.change, () => editNIC(spec, nic)], [t.remove, () => removeNIC(spec, nic)]]} />`)}
-<//>`;
+export function NICs({ guest, spec, nextSpec }) {
+  const { value: bridges, error } = useList(guest.state !== 'unknown' && '/v1/node/bridges', 0, guest.owner);
+  const nextOf = nic => nextSpec.nics?.find(one => one.mac === nic.mac) ?? nic;
+  return html`<${Card} title=${t.nics} error=${error} actions=${[[t.addNIC, () => addNIC(spec, bridges?.[0])]]}>
+    ${spec.nics?.map(nic => html`<${Item} name=${nic.network ?? nic.bridge ?? nic.tap ?? t.networks.user}
+      details=${[[nic.mac, nic.model ?? 'virtio', nic.vlan && `${t.vlan} ${nic.vlan}`,
+        formOf(nic).trunk && `${network.trunk}: ${nic.trunk}`], Object.keys(network.permissions).map(key => nic[key] && network.permissions[key])]}
+      actions=${[!nic.tap && [t.change, () => editNIC(spec, nextOf(nic))], [t.remove, () => removeNIC(spec, nic)]]} />`)}
+  <//>`;
+}
 
 const directions = { allow_in: network.allowIn, allow_out: network.allowOut };
 

@@ -26,26 +26,28 @@ export async function fetched(url, tell, signal, node) {
   return last.image.path;
 }
 
-export const uploadImage = node => operate({
+// onUploaded gets the new image.
+export const uploadImage = (node, onUploaded) => operate({
   title: t.uploadTo(node), text: t.uploadText, verb: t.upload, cancellable: true,
   fields: html`<${Field} label=${t.file} name="file" type="file" required />`,
   command: ({ file }) => commandLine('image upload', [file?.name || 'FILE'], { node }),
   work: async ({ file }, tell, signal) => {
-    await upload(file, node, signal, sent => tell({ progress: sent / file.size, text: t.partOf(bytes(sent), bytes(file.size)) }));
+    const image = await upload(file, node, signal, sent => tell({ progress: sent / file.size, text: t.partOf(bytes(sent), bytes(file.size)) }));
+    onUploaded?.(image);
   },
 });
 
 export function importGuest(node, path = '') {
   const options = ({ name, bridge, start }) => withoutEmpty({ name, bridge, start: Boolean(start) });
   operate({
-    title: t.importOn(node), text: t.importText, verb: t.importVerb,
+    title: t.importOn(node), text: t.importText, verb: t.importVerb, forcible: true, cancellable: true,
     fields: html`<${ImageField} label=${t.file} hint=${t.importHint(node)} name="path" node=${node} defaultValue=${path} required />
       <${Field} label=${t.name} hint=${t.importNameHint} name="name" /><${Field} label=${t.bridge} hint=${t.importBridgeHint} name="bridge" />
       <${Check} label=${t.startAtOnce} name="start" />`,
     command: values => commandLine('import', [values.path || 'FILE'], { ...options(values), node }),
-    work: async (values, tell) => {
-      const { foreign, warnings } = await detached('/v1/import', { path: await fetched(values.path, tell, undefined, node), ...options(values) }, tell, node);
-      return { warnings: [...new Set([...warnings ?? [], ...foreign?.notes ?? [], ...foreign?.left?.map(t.notImported) ?? []])] };
+    work: async (values, tell, signal, force) => {
+      const { foreign } = await detached('/v1/import', { path: await fetched(values.path, tell, signal, node), ...options(values), force }, tell, node);
+      return { warnings: [...foreign?.notes ?? [], ...foreign?.left?.map(t.notImported) ?? []] };
     },
   });
 }

@@ -2,7 +2,7 @@
 import { html } from '../lib/ui.js';
 import { ofGuest } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
-import { bytes, percent } from '../lib/format.js';
+import { percent } from '../lib/format.js';
 import { Bar, Check } from './bits.js';
 import { Card, detached, operate } from './operate.js';
 import { instant } from '../words/guest.js';
@@ -14,15 +14,9 @@ const finish = guest => operate({
   title: instant.finishTitle(guest.name),
   text: instant.finishText,
   verb: instant.finish,
-  fields: html`<${Check} label=${instant.acceptLoss} name="loss" />`,
+  fields: html`<${Check} label=${instant.acceptLoss} name="loss" data-flag="accept-loss" />`,
   command: ({ loss }) => commandLine('backup finish', [guest.name], { 'accept-loss': Boolean(loss) }),
-  work: async ({ loss }, tell) => {
-    const { lost = [], warnings = [] } = await detached(ofGuest(guest.uuid, 'finish-restore'), { accept_loss: Boolean(loss) }, tell);
-
-    const lostBytes = new Map();
-    for (const { part, length } of lost) lostBytes.set(part, (lostBytes.get(part) ?? 0) + length);
-    return { warnings: [...warnings, ...Array.from(lostBytes, ([part, size]) => instant.lost(bytes(size), part))] };
-  },
+  work: ({ loss }, tell) => detached(ofGuest(guest.uuid, 'finish-restore'), { accept_loss: Boolean(loss) }, tell),
 });
 
 /** @param {{ guest: Guest, may: May }} props */

@@ -1,58 +1,78 @@
 // Forms that start an operation, and the cards that offer them.
 import { html } from '../lib/ui.js';
-import { call, stream } from '../lib/api.js';
-import { changes, run } from '../lib/jobs.js';
+import { call } from '../lib/api.js';
+import { carryOut, changes, phaseOf, run } from '../lib/jobs.js';
 import { usePoll } from '../lib/poll.js';
+import { warningsOf } from '../lib/results.js';
 import { Empty, Failure } from './bits.js';
 import { ask } from './dialog.js';
 import { t } from '../words.js';
 
-// operate opens a form, and runs work(values, tell, signal) as a job. The form stays open until the job reports
-// progress or succeeds, so that a refusal costs the user no input.
+export const currentGuests = async () => (await call('GET', '/v1/status')).vms;
+
+// expectUnchanged refuses a form whose words no longer fit its guest.
+async function expectUnchanged(guest) {
+  const now = (await currentGuests()).find(one => one.uuid === guest.uuid);
+  if (now?.name !== guest.name || now.run !== guest.run) throw new Error(t.changedMeanwhile(guest.name));
+}
+
+// operate opens a form, and runs work(values, tell, signal, force) as a job. The form stays open until the job reports
+// progress or succeeds, and a job that fails later leads back to it, so that a refusal costs the user no input.
+// With guest, nothing is done if that has been renamed, removed, started or stopped since the form was opened.
 /**
  * @import { Tell, Values } from '../lib/types.js'
  * @param {{
- *   title: string, text?: string, verb?: string, fields?: unknown, danger?: boolean, cancellable?: boolean,
- *   command: (values: Values) => string, work: (values: Values, tell: Tell, signal: AbortSignal) => Promise<unknown>,
+ *   title: string, text?: string, verb?: string, fields?: unknown, danger?: boolean, forcible?: boolean, guest?: object,
+ *   cancellable?: boolean, job?: object, earlier?: { values: Values, error: unknown },
+ *   command: (values: Values) => string, work: (values: Values, tell: Tell, signal: AbortSignal, force: boolean) => Promise<unknown>,
  * }} form
  */
-export const operate = ({ work, cancellable, ...form }) => ask({
-  verb: t.save,
-  ...form,
-  attempt: (values, isOpen) => new Promise((accept, refuse) => run({ title: form.title, cancellable }, async (tell, signal) => {
+export function operate(form) {
+  const { title, command, work, guest, forcible, cancellable } = form;
+  const split = typed => {
+    const { force, ...others } = typed;
+    return forcible ? [others, Boolean(force)] : [typed, false];
+  };
+  const attempt = (typed, isOpen) => new Promise((accept, refuse) => run({ title, cancellable, ...form.job }, async (tell, signal) => {
+    const [values, force] = split(typed);
     let accepted = false;
+    const report = news => { accepted = true; accept(); tell(news); };
     try {
-      const result = await work(values, news => { accepted = true; accept(); tell(news); }, signal);
+      if (guest) await expectUnchanged(guest);
+      const result = await work(values, Object.assign(report, { allowCancel: tell.allowCancel }), signal, force);
       accept();
       return result;
     } catch (error) {
-      if (accepted || !isOpen()) throw error;
-      tell({ hidden: true });
-      return refuse(error);
+      if (!accepted && isOpen()) {
+        tell({ hidden: true });
+        return refuse(error);
+      }
+      if ((form.fields || forcible) && !signal.aborted) tell({ reopen: () => operate({ ...form, earlier: { values: typed, error } }) });
+      throw error;
     }
-  })),
-});
-
-// A disk move calls its phase "state".
-const phaseOf = message => message?.phase ?? message?.state;
-
-// detached runs an operation that reports its phases. The agent finishes it even if the page is closed.
-export async function detached(path, options, tell, node) {
-  const each = now => tell({ detached: true, progress: now.progress || undefined, text: t.phases[phaseOf(now)] ?? phaseOf(now) });
-  const last = await stream('POST', path, options, undefined, each, { node, detach: true });
-  if (phaseOf(last) !== 'done') throw new Error(t.brokenOff);
-  return { ...last, text: last.kept ? t.keptAs(last.kept) : undefined };
+  }));
+  const commandOf = typed => {
+    const [values, force] = split(typed);
+    return command(values) + (force ? ' --force' : '');
+  };
+  return ask({ verb: t.save, ...form, command: commandOf, attempt });
 }
 
-// useList polls a collection, and again after each job. A backup target that is away delays its lists for a while.
-/** @type {(path: string | false, every?: number, node?: string) => { value?: any, error?: Error }} */
-export const useList = (path, every = 10000, node = undefined) =>
-  usePoll(path && (signal => call('GET', path, undefined, signal, { node })), every, [changes.use(), path, node], 90000);
+// detached runs an operation that reports its phases, and returns its last message. The user can cancel it, but closing the page does not.
+export function detached(path, options, tell, node) {
+  const each = now => tell({ detached: true, progress: now.progress || undefined, text: t.phases[phaseOf(now)] ?? phaseOf(now), warnings: warningsOf(now) });
+  return carryOut(path, options, tell.allowCancel(), each, node);
+}
+
+// useList polls a collection, and again after each job or a change of key. A backup target that is away delays its lists for a while.
+/** @type {(path: string | false, every?: number, node?: string, key?: unknown) => { value?: any, error?: Error }} */
+export const useList = (path, every = 10000, node = undefined, key = undefined) =>
+  usePoll(path && (signal => call('GET', path, undefined, signal, { node })), every, [changes.use(), path, node, key], 90000);
 
 export const choices = names => Object.fromEntries(names.map(name => [name, name]));
 
 // Buttons takes [label, handler] pairs, and skips those that are false. subject completes the label for screen readers.
-const Buttons = ({ actions, subject }) => html`<div class="row">${(actions || []).filter(Boolean).map(([label, onClick]) => html`
+export const Buttons = ({ actions, subject }) => html`<div class="row">${(actions || []).filter(Boolean).map(([label, onClick]) => html`
   <button type="button" class="small" onClick=${onClick}>${label}<span class="unseen">: ${subject}</span></button>`)}</div>`;
 
 export const Card = ({ title, actions, error, empty, children }) => html`<section class="card stack" data-card=${title}>

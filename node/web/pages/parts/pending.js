@@ -12,10 +12,13 @@ const discard = guest => operate({
   work: () => call('DELETE', ofGuest(guest.uuid, 'pending')),
 });
 
-// orAtNextStart makes a change now if the guest can take it, and otherwise stores it.
-export async function orAtNextStart(method, uuid, body, ...list) {
-  const changed = await call(method, ofGuest(uuid, 'pending', ...list), body);
-  return { warnings: changed.warnings, text: changed.pending && t.savedAsPending };
+// orAtNextStart makes a change now if the guest can take it, and otherwise stores it. list is disks or nics, to add to those.
+/** @type {(method: string, uuid: string, body: object, options?: { list?: string, force?: boolean }) => Promise<object>} */
+export async function orAtNextStart(method, uuid, body, { list, force = false } = {}) {
+  const before = await call('GET', ofGuest(uuid));
+  const changed = await call(method, `${ofGuest(uuid, 'pending', ...list ? [list] : [])}?force=${force}`, body);
+  const isNew = ({ field, to }) => !before.pending?.some(earlier => earlier.field === field && earlier.to === to);
+  return { warnings: changed.warnings, text: changed.pending?.some(isNew) && t.savedAsPending };
 }
 
 export const Pending = ({ guest, may }) => guest.pending && html`

@@ -123,7 +123,7 @@ function HostCard({ host, status, self, alarms, load, moves, outlooks, plug }) {
   return html`<div class="ground card ${host.reachable ? '' : 'silent'} ${plug.pulled === host.name ? 'pulled' : ''}">
     <${Host} side="" ...${{ host, self, load, alarms, plug }} />
     ${asChips ? html`<${Chips} guests=${guests} />` : guests.map(guest => html`<${Resident} key=${guest.uuid} guest=${guest}
-      move=${moves.find(job => job.moves === guest.name)} outlook=${outlooks?.find(one => one.vm === guest.name)} />`)}
+      move=${moves.find(job => job.moves === guest.uuid)} outlook=${outlooks?.find(one => one.vm === guest.name)} />`)}
     <p class="quiet holds">${notes.join(' · ')}</p>
   </div>`;
 }
@@ -152,7 +152,7 @@ export function Picture({ pair: { status, hosts, self, alarms }, loads, outlooks
         <${Host} side=${sides[i]} load=${loads?.find(load => load.name === host.name)} ...${{ host, self, alarms, plug }} />`)}
       ${paired && html`<div class="flow link ${link.tone}"><small>${link.text}</small><div></div></div>`}
       ${status.vms.map((guest, i) => html`<${Lane} key=${guest.uuid} row=${2 * i + 2} ...${{ guest, hosts }}
-        move=${moves.find(job => job.moves === guest.name)} outlook=${outlooks?.find(one => one.vm === guest.name)} />`)}
+        move=${moves.find(job => job.moves === guest.uuid)} outlook=${outlooks?.find(one => one.vm === guest.name)} />`)}
       <div class="foot" style=${{ gridRow: rows }}></div>
     </div>
   </div>`;

@@ -2,20 +2,33 @@
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { commandLine, withoutEmpty } from '../lib/command.js';
-import { seconds } from '../lib/format.js';
-import { carryOut, jobs, run } from '../lib/jobs.js';
+import { seconds, sentence } from '../lib/format.js';
+import { carryOut, jobs, namedCall, run } from '../lib/jobs.js';
+import { acceptsGuests } from '../lib/pair.js';
 import { powerVerbs, warningOf } from '../lib/power.js';
+import { removalOutcome } from '../lib/results.js';
 import { go } from '../lib/route.js';
 import { Field } from './bits.js';
 import { ask } from './dialog.js';
 import { Icon } from './icon.js';
+import { operate } from './operate.js';
 import { clone } from './settings.js';
 import { t } from '../words.js';
 
-async function act(guest, verb) {
+function act(guest, verb) {
   const title = t.acts[verb](guest.name), text = warningOf(verb, [guest]);
-  if (text && !await ask({ title, text, verb: t.verbs[verb], danger: !['stop', 'reboot'].includes(verb), command: () => commandLine(`vm ${verb}`, [guest.name]) })) return;
-  run({ title }, () => call('POST', ofGuest(guest.name, verb)));
+  const send = () => call('POST', ofGuest(guest.uuid, verb));
+  if (!text) return run({ title }, send);
+  const isGentle = ['stop', 'reboot'].includes(verb);
+  return operate({
+    title, text, guest, verb: t.verbs[verb], danger: !isGentle,
+    command: () => commandLine(`vm ${verb}`, [guest.name]),
+    work: (_, tell) => {
+      if (!isGentle) return send();
+      tell({ detached: true }); // the guest may take minutes
+      return namedCall(tell.allowCancel(), undefined, routing => call('POST', ofGuest(guest.uuid, verb), undefined, undefined, routing));
+    },
+  });
 }
 
 // partOf returns the overall progress of a migration: disks first, then memory, then the switchover.
@@ -25,40 +38,58 @@ function partOf(move) {
 }
 
 // migrate asks for the destination unless the guest can only go to peer.
-async function migrate(guest, peer, destinations) {
-  const title = peer ? t.moveGuest(guest.name, peer) : t.moveAnywhere(guest.name);
+function migrate(guest, peer, destinations) {
   const options = { '': t.bestHost, ...Object.fromEntries(destinations.map(({ name }) => [name, name])) };
-  const fields = !peer && html`<${Field} label=${t.destination} hint=${t.destinationHint} name="to" options=${options} />`;
-  const chosen = await ask({ title, text: t.moveText, fields, verb: t.move, command: ({ to }) => commandLine('migrate', [guest.name], { to }) });
-  if (!chosen) return;
-  run({ title, moves: guest.name, cancellable: true, progress: 0 }, async (tell, signal) => {
-    const last = await carryOut(ofGuest(guest.name, 'migrate'), withoutEmpty(chosen), signal, move => tell({
-      detached: true, progress: partOf(move), text: (t.phases[move.phase] ?? move.phase) + (move.remaining_seconds ? t.left(seconds(move.remaining_seconds)) : ''),
-    }));
-    return { text: t.moved(last.to, last.downtime_seconds && seconds(last.downtime_seconds)), warnings: last.warnings };
+  const optionsOf = values => withoutEmpty({ to: peer || values.to });
+  operate({
+    title: peer ? t.moveGuest(guest.name, peer) : t.moveAnywhere(guest.name), text: t.moveText, verb: t.move,
+    guest, forcible: true, cancellable: true, job: { moves: guest.uuid, progress: 0 },
+    fields: !peer && html`<${Field} label=${t.destination} hint=${t.destinationHint} name="to" options=${options} />`,
+    command: values => commandLine('migrate', [guest.name], optionsOf(values)),
+    work: async (values, tell, signal, force) => {
+      const last = await carryOut(ofGuest(guest.uuid, 'migrate'), { ...optionsOf(values), force }, signal, move => tell({
+        detached: true, progress: partOf(move), warnings: move.warnings,
+        text: (t.phases[move.phase] ?? move.phase) + (move.remaining_seconds ? t.left(seconds(move.remaining_seconds)) : ''),
+      }));
+      return { text: t.moved(last.to, last.downtime_seconds && seconds(last.downtime_seconds)) };
+    },
   });
 }
 
-async function remove(guest) {
-  const title = t.removeNamed(guest.name), pattern = guest.name.replace(/[^\w-]/g, '\\$&');
-  const fields = html`<${Field} label=${t.typeName} name="name" pattern=${pattern} required />`;
-  if (!await ask({ title, text: t.removeGuestText, fields, verb: t.remove, danger: true, command: () => commandLine('vm rm', [guest.name]) })) return;
-  go();
-  run({ title }, () => call('DELETE', ofGuest(guest.name)));
+const remove = guest => operate({
+  title: t.removeNamed(guest.name), text: t.removeGuestText, verb: t.remove, danger: true, guest,
+  fields: html`<${Field} label=${t.typeName} name="name" pattern=${guest.name.replaceAll('.', '\\.')} required />`,
+  command: () => commandLine('vm rm', [guest.name]),
+  work: async () => {
+    const removal = await call('DELETE', ofGuest(guest.uuid));
+    go();
+    return removalOutcome(removal);
+  },
+});
+
+// Refusal stands in for the button of an action that the agent would refuse, and gives the reason.
+function Refusal({ guest, action, label }) {
+  const reason = guest.refusals?.[action];
+  const explain = () => ask({ title: t.notPossible(label, guest.name), text: sentence(reason) });
+  return reason && html`<button aria-disabled="true" title=${sentence(reason)} onClick=${explain}>${label}</button>`;
 }
 
 export function Power({ guest, pair, may }) {
-  const destinations = pair.hosts.filter(host => host.name !== guest.owner && host.reachable), peer = pair.hosts.length === 2 && destinations[0]?.name;
-  const moving = jobs.use().some(job => job.moves === guest.name && !job.over);
+  const others = pair.hosts.filter(host => host.name !== guest.owner), destinations = others.filter(acceptsGuests);
+  const peer = pair.hosts.length === 2 && others[0].name;
+  const moving = jobs.use().some(job => job.moves === guest.uuid && !job.over);
   const allows = action => guest.actions?.includes(action);
   const button = ({ verb, icon, kind }) =>
     html`<button key=${verb} class=${kind} onClick=${() => act(guest, verb)}>${icon && html`<${Icon} name=${icon} />`}${t.verbs[verb]}</button>`;
   if (!may('operate')) return null;
   return html`<div class="row">
+    <${Refusal} guest=${guest} action="start" label=${t.verbs.start} />
     ${powerVerbs(guest).map(button)}
     ${allows('migrate') && html`<button disabled=${moving} onClick=${() => migrate(guest, peer, destinations)}>
       <${Icon} name="move" />${peer ? t.moveTo(peer) : t.move}</button>`}
+    ${others.length > 0 && html`<${Refusal} guest=${guest} action="migrate" label=${t.move} />`}
     ${allows('clone') && may('administer') && html`<button onClick=${() => clone(guest)}><${Icon} name="copy" />${t.clone}</button>`}
     ${allows('remove') && may('administer') && html`<button onClick=${() => remove(guest)}>${t.remove}</button>`}
+    ${may('administer') && html`<${Refusal} guest=${guest} action="remove" label=${t.remove} />`}
   </div>`;
 }

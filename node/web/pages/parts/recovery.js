@@ -1,6 +1,6 @@
 // The forms that rehearse, promote and move the guests of another site.
 import { html } from '../lib/ui.js';
-import { moment, seconds } from '../lib/format.js';
+import { exactMoment, seconds } from '../lib/format.js';
 import { recoveryCommand, recoveryRequest } from '../lib/recovery.js';
 import { Check, Field } from './bits.js';
 import { detached, operate } from './operate.js';
@@ -17,7 +17,7 @@ const subjectOf = copies => copies.length === 1 ? copies[0].vm : sites.guestsOf(
 
 /** @param {{ copies: Copy[], point?: Point }} props */
 const Choice = ({ copies, point }) => html`
-  ${point && html`<strong>${sites.fromPoint(moment(point.time))}</strong>`}
+  ${point && html`<strong>${sites.fromPoint(exactMoment(point.time))}</strong>`}
   ${copies.length > 1 && html`<div class="fields ticks" role="group" aria-label=${t.guests}>
     ${copies.map(copy => html`<${Check} label=${copy.vm} name="guest-${copy.uuid}" defaultChecked />`)}
   </div>`}`;
@@ -27,8 +27,8 @@ const Fit = ({ renames }) => html`<details>
   <summary>${sites.fit}</summary>
   <div class="stack">
     ${renames && html`<${Field} label=${sites.as} name="as" />`}
-    <${Field} label=${sites.networks} hint=${sites.mappingHint} name="networks" />
-    <${Field} label=${sites.pools} hint=${sites.mappingHint} name="pools" />
+    <${Field} label=${sites.networks} hint=${sites.mappingHint} name="networks" data-flag="map" />
+    <${Field} label=${sites.pools} hint=${sites.mappingHint} name="pools" data-flag="map-pool" />
     <div class="fields">
       <${Field} label=${t.cpus} name="cpus" type="number" min="1" />
       <${Field} label=${sites.memory} name="memory" type="number" min="1" />
@@ -53,7 +53,7 @@ export const rehearse = (copies, point) => operate({
   verb: sites.test,
   fields: html`
     <${Choice} ...${{ copies, point }} />
-    <${Field} label=${t.testConsole} name="prompt" placeholder="login:" />
+    <${Field} label=${t.testConsole} name="prompt" data-flag="console" placeholder="login:" />
     <${Check} label=${sites.keep} name="keep" />
     <${Fit} />`,
   command: values => recoveryCommand('test', copies, values, point),
@@ -83,7 +83,7 @@ export const promote = (copies, point) => operate({
   command: values => recoveryCommand('promote', copies, values, point),
   work: async (values, tell) => {
     const { started = [], warnings } = await send(recoveryRequest('promote', copies, values, point), tell);
-    return { text: started.map(guest => sites.promoted(guest.vm, moment(guest.point.time))).join(' '), warnings, stays: true };
+    return { text: started.map(guest => sites.promoted(guest.vm, exactMoment(guest.point.time))).join(' '), warnings, stays: true };
   },
 });
 

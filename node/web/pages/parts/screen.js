@@ -13,7 +13,7 @@ export function Screen({ guest }) {
   const line = useLine(guest, async (signal, opened) => {
     const { default: RFB } = await import('../vendor/novnc/core/rfb.js');
     signal.throwIfAborted();
-    const rfb = Object.assign(new RFB(inside.current, lineOf(guest.name, 'screen')), { scaleViewport: true, background: 'none' });
+    const rfb = Object.assign(new RFB(inside.current, lineOf(guest.uuid, 'screen')), { scaleViewport: true, background: 'none' });
     const hangUp = () => rfb.disconnect();
     signal.addEventListener('abort', hangUp);
     rfb.addEventListener('connect', () => {
@@ -30,15 +30,15 @@ export function Screen({ guest }) {
     if (!viewer.current) throw new Error(t.screenGone);
     viewer.current.sendKey(key, null, down);
   };
-  const paste = async () => {
-    const fields = html`<${Field} label=${t.text} hint=${t.pasteHint} name="text" lines="4" required />`;
-    const text = (await ask({ title: t.pasteAsKeys, fields, verb: t.typeIt }))?.text.replaceAll('\r', '');
-    if (!text) return;
-    run({ title: t.pasteAsKeys, cancellable: true }, async (tell, signal) => {
-      if (untypable(text)) throw new Error(t.noKeyFor(untypable(text)));
-      await type(text, press, tell, signal);
-    });
-  };
+  const paste = () => ask({
+    title: t.pasteAsKeys, verb: t.typeIt,
+    fields: html`<${Field} label=${t.text} hint=${t.pasteHint} name="text" lines="4" required />`,
+    attempt: async values => {
+      const text = values.text.replaceAll('\r', '');
+      if (untypable(text)) throw Object.assign(new Error(t.noKeyFor(untypable(text))), { field: 'text' });
+      run({ title: t.pasteAsKeys, cancellable: true }, (tell, signal) => type(text, press, tell, signal));
+    },
+  });
   const salute = async () => {
     if (await ask({ title: t.ctrlAltDel, text: t.ctrlAltDelText, verb: t.send })) viewer.current?.sendCtrlAltDel();
   };

@@ -29,10 +29,10 @@ export function Serial({ guest }) {
   const inside = useRef(), shown = useRef();
   useEffect(() => () => shown.current?.close(), []);
   const line = useLine(guest, async (signal, opened) => {
-    shown.current ??= await openTerminal(inside.current, guest.name, signal);
+    shown.current ??= await openTerminal(inside.current, guest.uuid, signal);
     await shown.current.ready;
     signal.throwIfAborted();
-    const { terminal } = shown.current, socket = new WebSocket(lineOf(guest.name, 'serial'));
+    const { terminal } = shown.current, socket = new WebSocket(lineOf(guest.uuid, 'serial'));
     // A terminal also answers the guest's queries. Those of a person who only watches would garble the typist's input.
     const typing = terminal.onData(keys =>
       inside.current?.contains(document.activeElement) && socket.readyState === WebSocket.OPEN && socket.send(new TextEncoder().encode(keys)));

@@ -2,7 +2,6 @@
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { commandLine, quoted, wordsOf } from '../lib/command.js';
-import { go } from '../lib/route.js';
 import { Check, Field, List } from './bits.js';
 import { BootOrder } from './boot.js';
 import { Devices, Disks, Firewall, NICs } from './hardware.js';
@@ -73,10 +72,10 @@ const inputOf = spec => setting => setting.check
     required=${setting.unset === undefined} ...${setting.input} />`;
 
 const edit = (spec, title, settings) => operate({
-  title: t.settingsOf(title, spec.name),
+  title: t.settingsOf(title, spec.name), forcible: true,
   fields: html`<div class="fields">${settings.map(inputOf(spec))}</div>`,
   command: values => [commandLine('vm set', [spec.name]), ...changedSettings(spec, settings, values).map(flagText), '--pending'].join(' '),
-  work: values => orAtNextStart('PATCH', spec.uuid, patchOf(changedSettings(spec, settings, values))),
+  work: (values, tell, signal, force) => orAtNextStart('PATCH', spec.uuid, patchOf(changedSettings(spec, settings, values)), { force }),
 });
 
 const labelLines = labels => Object.entries(labels ?? {}).map(label => label.join('='));
@@ -100,7 +99,7 @@ function describe(spec) {
     command: values => [commandLine('vm set', [spec.name], { label: labelLines(changedLabels(spec, values.labels)) }),
       ...changedSettings(spec, settings, values).map(flagText)].join(' '),
     work: values => {
-      if (values.labels.split('\n').some(line => line.trim() && !line.includes('='))) throw new Error(t.labelsHint);
+      if (values.labels.split('\n').some(line => line.trim() && !line.includes('='))) throw Object.assign(new Error(t.labelsHint), { field: 'labels' });
       return call('PATCH', ofGuest(spec.uuid), { labels: changedLabels(spec, values.labels), ...patchOf(changedSettings(spec, settings, values)) });
     },
   });
@@ -110,31 +109,28 @@ const rename = spec => operate({
   title: t.renameNamed(spec.name), verb: t.rename,
   fields: html`<${Field} label=${t.name} name="name" defaultValue=${spec.name} required />`,
   command: ({ name }) => commandLine('vm rename', [spec.name, name]),
-  work: async ({ name }) => {
-    const renamed = await call('POST', ofGuest(spec.uuid, 'rename'), { name });
-    go('guests', renamed.name, 'settings');
-    return renamed;
-  },
+  work: async ({ name }) => name === spec.name ? undefined : call('POST', ofGuest(spec.uuid, 'rename'), { name }),
 });
 
 export function clone(guest) {
   const options = ({ ip, gateway, start }) => ({ ip: wordsOf(ip), gateway, start: Boolean(start) });
   operate({
-    title: t.cloneNamed(guest.name), text: t.cloneText, verb: t.clone,
+    title: t.cloneNamed(guest.name), text: t.cloneText, verb: t.clone, forcible: true,
     fields: html`<${Field} label=${t.name} name="name" required />
       <${Field} label=${t.ipAddress} hint=${t.ipHint} name="ip" /><${Field} label=${t.gateway} hint=${t.cloneGatewayHint} name="gateway" />
       <${Check} label=${t.startAtOnce} name="start" />`,
     command: values => commandLine('vm clone', [guest.name, values.name || 'NEW'], options(values)),
-    work: (values, tell) => detached(ofGuest(guest.name, 'clone'), { name: values.name, ...options(values) }, tell),
+    work: (values, tell, _, force) => detached(ofGuest(guest.uuid, 'clone'), { name: values.name, ...options(values), force }, tell),
   });
 }
 
-export function Settings({ guest, spec, pair }) {
+// The cards show the present spec. Their forms begin with nextSpec, so that they can also withdraw a pending change.
+export function Settings({ guest, spec, nextSpec, pair }) {
   const shown = setting => {
     const value = valueOf(spec, setting);
     return [setting.label, setting.check ? value && t.yes : setting.input?.options?.[value] ?? value];
   };
-  const group = ([title, settings]) => html`<${Card} title=${title} actions=${[[t.change, () => edit(spec, title, settings)]]}>
+  const group = ([title, settings]) => html`<${Card} title=${title} actions=${[[t.change, () => edit(nextSpec, title, settings)]]}>
     ${settings.some(setting => valueOf(spec, setting)) ? html`<${List} rows=${settings.map(shown)} />` : html`<p class="quiet">${t.none}</p>`}
   <//>`;
   const [machine, ...others] = Object.entries(groups(pair.hosts)).map(group);
@@ -144,6 +140,6 @@ export function Settings({ guest, spec, pair }) {
         [t.name, spec.name], [t.description, spec.description], [t.labels, labelLines(spec.labels).join(', ')], [t.template, spec.template && t.yes],
       ]} />
     <//>
-    ${machine}<${Disks} ...${{ guest, spec }} /><${BootOrder} spec=${spec} /><${NICs} spec=${spec} /><${Firewall} spec=${spec} />
-    <${Devices} ...${{ guest, spec }} />${others}`;
+    ${machine}<${Disks} ...${{ guest, spec }} /><${BootOrder} ...${{ spec, nextSpec }} /><${NICs} ...${{ guest, spec, nextSpec }} />
+    <${Firewall} spec=${spec} /><${Devices} ...${{ guest, spec }} />${others}`;
 }

@@ -1,72 +1,101 @@
-// A guest's snapshots as a tree, each below its parent.
+// A guest's snapshots as a tree, each below its parent, and those of removed guests.
 import { html } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
 import { bytes, moment } from '../lib/format.js';
-import { carryOut, changes, run } from '../lib/jobs.js';
+import { snapshotTrees } from '../lib/identity.js';
+import { changes } from '../lib/jobs.js';
 import { usePoll } from '../lib/poll.js';
+import { contentsOf, restoreEffect, restoreOutcome, snapshotOutcome } from '../lib/results.js';
+import { attachAction } from './attach.js';
 import { Check, Empty, Failure, Field } from './bits.js';
-import { ask } from './dialog.js';
 import { Icon } from './icon.js';
+import { Buttons, Card, currentGuests, detached, Item, operate, useList } from './operate.js';
 import { t } from '../words.js';
+import { stored } from '../words/results.js';
 
-const work = (title, path, options) => run({ title, cancellable: true }, async (tell, signal) => {
-  const last = await carryOut(path, options, signal, now => tell({ detached: true, progress: now.progress, text: t.phases[now.phase] ?? now.phase }));
-  return { text: last.kept ? t.keptAs(last.kept) : undefined, warnings: last.warnings };
+const ofSnapshot = ({ uuid, id }, ...more) => ofGuest(uuid, 'snapshots', id, ...more);
+
+// argumentsOf names a snapshot for a command, by IDs where names could mean another one.
+function argumentsOf(snapshot, all, guests) {
+  const hasNamesake = all.some(other => other.uuid === snapshot.uuid && other.name === snapshot.name && other.id !== snapshot.id);
+  return [guests.some(guest => guest.uuid === snapshot.uuid) ? snapshot.vm : snapshot.uuid, hasNamesake ? snapshot.id : snapshot.name];
+}
+
+const take = guest => operate({
+  title: t.takeSnapshot, verb: t.take,
+  fields: html`<${Field} label=${t.name} hint=${t.snapshotNameHint} name="name" /><${Field} label=${t.description} name="description" />
+    <${Check} label=${t.withMemory} name="memory" defaultChecked />`,
+  command: ({ name, description, memory }) => commandLine('snapshot create', [guest.name, name].filter(Boolean), { description, 'no-memory': !memory }),
+  work: async ({ name, description, memory }, tell) =>
+    snapshotOutcome(await detached(ofGuest(guest.uuid, 'snapshots'), { name, description, no_memory: !memory }, tell)),
 });
 
-async function take(guest) {
-  const fields = html`<${Field} label=${t.name} hint=${t.snapshotNameHint} name="name" /><${Field} label=${t.description} name="description" />
-    <${Check} label=${t.withMemory} name="memory" defaultChecked />`;
-  const command = ({ name, description, memory }) => commandLine('snapshot create', [guest.name, name].filter(Boolean), { description, 'no-memory': !memory });
-  const said = await ask({ title: t.takeSnapshot, fields, command, verb: t.take });
-  if (said) work(t.takeSnapshot, ofGuest(guest.name, 'snapshots'), { name: said.name, description: said.description, no_memory: !said.memory });
+const restore = (guest, snapshot, args) => operate({
+  title: t.restoreNamed(snapshot.name), verb: t.restore, danger: true, guest, forcible: true,
+  text: `${t.restoreText(moment(snapshot.time))} ${restoreEffect(guest, snapshot.memory)}`,
+  fields: html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />
+    ${snapshot.memory && html`<${Check} label=${t.bootInstead} hint=${restoreEffect(guest, false)} name="boot" data-flag="no-memory" />`}
+    <${Check} label=${stored.acceptLoss} name="accept-loss" />`,
+  command: ({ keep, boot, 'accept-loss': loss }) =>
+    commandLine('snapshot restore', args, { 'discard-current': !keep, 'no-memory': Boolean(boot), 'accept-loss': Boolean(loss) }),
+  work: async ({ keep, boot, 'accept-loss': loss }, tell, _, force) => {
+    const options = { discard_current: !keep, no_memory: Boolean(boot), accept_loss: Boolean(loss), force };
+    const last = await detached(ofSnapshot(snapshot, 'restore'), options, tell);
+    const guests = await currentGuests().catch(() => []); // the restore has succeeded nevertheless
+    return restoreOutcome(last, guests.find(one => one.uuid === guest.uuid));
+  },
+});
+
+const clone = (snapshot, args) => operate({
+  title: t.cloneNamed(snapshot.name), text: t.cloneText, verb: t.clone, forcible: true,
+  fields: html`<${Field} label=${t.name} name="name" required /><${Check} label=${t.startAtOnce} name="start" />`,
+  command: ({ name, start }) => commandLine('snapshot clone', [...args, name || 'NEW'], { start: Boolean(start) }),
+  work: ({ name, start }, tell, _, force) => detached(ofSnapshot(snapshot, 'clone'), { name, start: Boolean(start), force }, tell),
+});
+
+const remove = (snapshot, args) => operate({
+  title: t.removeNamed(snapshot.name), text: t.removeSnapshotText(moment(snapshot.time)), verb: t.remove, danger: true,
+  command: () => commandLine('snapshot rm', args),
+  work: () => call('DELETE', ofSnapshot(snapshot)),
+});
+
+function actionsFor(snapshot, { all, guests, may }) {
+  const args = argumentsOf(snapshot, all, guests), guest = guests.find(one => one.uuid === snapshot.uuid);
+  return [
+    guest && may('operate') && [t.restore, () => restore(guest, snapshot, args)],
+    ...may('administer')
+      ? [attachAction(snapshot.name, snapshot, guests), [t.clone, () => clone(snapshot, args)], [t.remove, () => remove(snapshot, args)]] : [],
+  ];
 }
 
-async function restore({ vm, name }) {
-  const title = t.restoreNamed(name);
-  const command = ({ keep }) => commandLine('snapshot restore', [vm, name], { 'discard-current': !keep });
-  const said = await ask({
-    title, text: t.restoreText, command, fields: html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />`, verb: t.restore, danger: true,
-  });
-  if (said) work(title, ofGuest(vm, 'snapshots', name, 'restore'), { discard_current: !said.keep });
-}
+const factsOf = snapshot => [
+  moment(snapshot.time), contentsOf(snapshot), bytes(snapshot.stored_bytes), t.on((snapshot.nodes ?? []).join(', ')),
+  snapshot.expires && stored.expires(moment(snapshot.expires)),
+].filter(Boolean);
 
-async function remove({ vm, name }) {
-  const title = t.removeNamed(name), command = () => commandLine('snapshot rm', [vm, name]);
-  if (await ask({ title, command, text: t.cannotUndo, verb: t.remove, danger: true })) run({ title }, () => call('DELETE', ofGuest(vm, 'snapshots', name)));
-}
-
-const Node = ({ snapshot, may }) => html`<div class="snapshot row" data-snapshot=${snapshot.name}>
+const Node = ({ snapshot, around }) => html`<div class="snapshot row" data-snapshot=${snapshot.name}>
   <div class="grow">
     <strong>${snapshot.name}</strong>
     ${snapshot.description ? html`<p>${snapshot.description}</p>` : html`<br />`}
-    <small>${[moment(snapshot.time), snapshot.memory ? t.hasMemory : t.disksOnly,
-      bytes(snapshot.stored_bytes), t.on((snapshot.nodes ?? []).join(', '))].join(' · ')}</small>
+    <small>${factsOf(snapshot).join(' · ')}</small>
   </div>
-  ${may('operate') && html`<button class="small" onClick=${() => restore(snapshot)}>${t.restore}</button>`}
-  ${may('administer') && html`<button class="small" onClick=${() => remove(snapshot)}>${t.remove}</button>`}
+  <${Buttons} actions=${actionsFor(snapshot, around)} subject=${snapshot.name} />
 </div>`;
 
 // Branch renders a chain of snapshots. Only forks are indented, so a long history stays narrow.
-function Branch({ first, all, may }) {
-  const items = [];
-  for (let snapshot = first; snapshot;) {
-    const children = all.filter(one => one.parent === snapshot.name), isHere = snapshot.current;
-    const next = isHere ? undefined : children.pop();
-    items.push(html`<li key=${snapshot.id}>
-      <${Node} ...${{ snapshot, may }} />
-      ${children.map(child => html`<${Branch} first=${child} ...${{ all, may }} />`)}
-    </li>`, isHere && html`<li class="here"><div class="snapshot"><strong>${t.guestIsHere}</strong></div></li>`);
-    snapshot = next;
-  }
-  return html`<ol class="tree">${items}</ol>`;
-}
+const Branch = ({ chain, around }) => html`<ol class="tree">
+  ${chain.map(({ snapshot, forks }) => html`<li key=${snapshot.id}>
+    <${Node} ...${{ snapshot, around }} />
+    ${forks.map(fork => html`<${Branch} chain=${fork} around=${around} />`)}
+  </li>`)}
+  ${chain.at(-1).snapshot.current && html`<li class="here"><div class="snapshot"><strong>${t.guestIsHere}</strong></div></li>`}
+</ol>`;
 
-export function Snapshots({ guest, may }) {
-  const list = guest.state !== 'unknown' && (signal => call('GET', ofGuest(guest.name, 'snapshots'), undefined, signal));
+export function Snapshots({ guest, pair, may }) {
+  const list = guest.state !== 'unknown' && (signal => call('GET', ofGuest(guest.uuid, 'snapshots'), undefined, signal));
   const { value, error } = usePoll(list, 15000, [changes.use(), guest.owner]);
-  const all = (value ?? []).toSorted((a, b) => a.time.localeCompare(b.time));
+  const all = value ?? [], around = { all, guests: pair.status.vms, may };
   return html`<section class="card stack">
     <div class="row">
       <h2 class="grow">${t.snapshots}</h2>
@@ -74,6 +103,15 @@ export function Snapshots({ guest, may }) {
     </div>
     <${Failure} error=${error} />
     ${value && !all.length && html`<${Empty}>${t.noSnapshots}<//>`}
-    ${all.filter(one => !all.some(other => other.name === one.parent)).map(first => html`<${Branch} ...${{ first, all, may }} />`)}
+    ${snapshotTrees(all).map(chain => html`<${Branch} ...${{ chain, around }} />`)}
   </section>`;
+}
+
+export function OrphanedSnapshots({ guests, may }) {
+  const { value, error } = useList('/v1/snapshots', 60000);
+  const all = value?.filter(snapshot => !guests.some(guest => guest.uuid === snapshot.uuid)) ?? [];
+  return (all.length > 0 || error) && html`<${Card} title=${stored.ofRemoved} error=${error}>
+    ${all.map(snapshot => html`<${Item} key=${snapshot.id} name=${`${snapshot.vm}, ${snapshot.name}`} details=${[snapshot.description, factsOf(snapshot)]}
+      actions=${actionsFor(snapshot, { all, guests, may })} />`)}
+  <//>`;
 }

@@ -2,6 +2,7 @@
 import { html } from '../lib/ui.js';
 import { useEvents } from '../lib/events.js';
 import { bytes } from '../lib/format.js';
+import { isEventOf } from '../lib/identity.js';
 import { useVitals } from '../lib/load.js';
 import { backupText, loadText, unknown, uptimeText } from '../lib/vitals.js';
 import { Copies } from './backups.js';
@@ -33,7 +34,7 @@ function Figures({ guest }) {
 
 /** @param {{ guest: Guest, pair: Pair, may: May }} props */
 export function Summary({ guest, pair, may }) {
-  const events = useEvents(pair, 24).filter(event => event.vm === guest.name && !routine.includes(event.kind));
+  const events = useEvents(pair, 24).filter(event => isEventOf(guest, event) && !routine.includes(event.kind));
 
   return html`
     <${Figures} guest=${guest} />

@@ -1,7 +1,7 @@
 // The head of the overview: the site's health, its incidents and its other alarms.
 import { html } from '../lib/ui.js';
 import { call } from '../lib/api.js';
-import { isRehearsal } from '../lib/failover-card.js';
+import { isFailure } from '../lib/failover-card.js';
 import { useFailovers } from '../lib/failovers.js';
 import { moment, sentence } from '../lib/format.js';
 import { verdictOf } from '../lib/health.js';
@@ -32,7 +32,7 @@ function Upgrade() {
 export function Verdict({ pair }) {
   const { status, alarms } = pair;
   const { tone, text } = verdictOf(pair);
-  const last = useFailovers(pair, 24)?.find(failover => !isRehearsal(failover));
+  const last = useFailovers(pair, 24)?.find(isFailure);
   if (pair.error) return html`<h1 class="unseen">${text}</h1>`;
 
   const beginsWithName = status.vms.some(guest => status.summary.startsWith(guest.name)); // which keeps its case

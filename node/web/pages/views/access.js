@@ -3,49 +3,53 @@ import { html } from '../lib/ui.js';
 import { call } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
 import { moment } from '../lib/format.js';
-import { changes, run } from '../lib/jobs.js';
+import { changes } from '../lib/jobs.js';
 import { usePoll } from '../lib/poll.js';
-import { Badge, Code, Empty, Failure, Field } from '../parts/bits.js';
-import { ask } from '../parts/dialog.js';
+import { Badge, Empty, Failure, Field } from '../parts/bits.js';
 import { enrolOther, enrolSelf } from '../parts/factor.js';
 import { Icon } from '../parts/icon.js';
+import { operate } from '../parts/operate.js';
+import { showSecret } from '../parts/secret.js';
 import { t } from '../words.js';
 import { account as accountWords } from '../words/account.js';
 
 // set creates a user or a token, or edits the existing user was.
-async function set(user, was) {
-  const title = was ? t.changeNamed(was.name) : user ? t.newUser : t.newToken;
-  const roles = Object.keys(t.roles).sort((a, b) => (b === was?.role) - (a === was?.role));
-  const fields = html`
-    ${!was && html`<${Field} label=${t.name} hint=${t.accountNameHint} name="name" required />`}
-    ${user && html`<${Field} label=${t.password} hint=${t.passwordHint} name="secret" type="password" autocomplete="new-password" minlength="12" required />`}
-    <${Field} label=${t.role} name="role" options=${Object.fromEntries(roles.map(role => [role, t.roleNames[role]]))} />
-    <${Field} label=${t.endsAfter} hint=${was ? t.endStays : t.endsHint} name="days" type="number" min="1" max="36500" />`;
-  const command = ({ name = was?.name, role, days }) =>
-    commandLine(user ? 'console user' : 'console token', [name || 'NAME'], { role: t.roleNames[role], expire: days && `${days}d` });
-  const said = await ask({ title, fields, command, verb: t.save });
-  if (!said) return;
-  const { days, ...account } = said, expires = days ? new Date(Date.now() + days * 86400e3).toISOString() : undefined;
-  run({ title }, async () => {
-    if (!was && (await call('GET', '/v1/accounts')).some(one => one.name === account.name)) throw new Error(t.accountExists(account.name));
-    const made = await call('POST', '/v1/accounts', { name: was?.name, ...account, user, expires });
-    if (made.secret) ask({ title: t.tokenNamed(made.name), text: t.shownOnce, fields: html`<${Code} text=${made.secret} />` });
+function set(user, was) {
+  const roles = Object.fromEntries(Object.keys(t.roles).map(role => [role, t.roleNames[role]]));
+  const keepsPassword = secret => Boolean(was && !secret);
+  operate({
+    title: was ? t.changeNamed(was.name) : user ? t.newUser : t.newToken, text: was && accountWords.endsSessions,
+    fields: html`
+      ${!was && html`<${Field} label=${t.name} hint=${t.accountNameHint} name="name" required />`}
+      ${user && html`<${Field} label=${t.password} hint=${was ? accountWords.keepsPassword : t.passwordHint} name="secret" type="password"
+        autocomplete="new-password" minlength="12" required=${!was} />`}
+      <${Field} label=${t.role} name="role" options=${roles} defaultValue=${was?.role} />
+      <${Field} label=${t.endsAfter} hint=${was ? t.endStays : t.endsHint} name="days" type="number" min="1" max="36500" />`,
+    command: ({ name = was?.name, secret, role, days }) => commandLine(user ? 'console user' : 'console token', [name || 'NAME'], {
+      role: role !== was?.role && t.roleNames[role], expire: days && `${days}d`, 'keep-password': keepsPassword(secret),
+    }),
+    work: async ({ name = was.name, secret, role, days }) => {
+      const made = await call('POST', '/v1/accounts', {
+        name, user, secret, keep_password: keepsPassword(secret), if_absent: !was,
+        role: role === was?.role ? undefined : role, // so that the form does not undo another person's edit
+        expires: days ? new Date(Date.now() + days * 86400e3).toISOString() : undefined,
+      });
+      if (made.secret) showSecret({ title: t.tokenNamed(made.name), text: t.shownOnce, secret: made.secret });
+    },
   });
 }
 
-async function remove({ name }) {
-  const title = t.removeNamed(name), command = () => commandLine('console rm', [name]);
-  if (await ask({ title, command, text: t.removeAccountText, verb: t.remove, danger: true })) {
-    run({ title }, () => call('DELETE', `/v1/accounts/${encodeURIComponent(name)}`));
-  }
-}
+const remove = ({ name }) => operate({
+  title: t.removeNamed(name), text: t.removeAccountText, verb: t.remove, danger: true,
+  command: () => commandLine('console rm', [name]),
+  work: () => call('DELETE', `/v1/accounts/${encodeURIComponent(name)}`),
+});
 
-async function removeFactor({ name }) {
-  const title = t.removeFactorOf(name), command = () => `${commandLine('console user', [name])} --totp=false`;
-  if (await ask({ title, command, text: t.removeFactorText, verb: t.remove, danger: true })) {
-    run({ title }, () => call('POST', '/v1/accounts', { name, user: true, change_totp: { remove: true } }));
-  }
-}
+const removeFactor = ({ name }) => operate({
+  title: t.removeFactorOf(name), text: t.removeFactorText, verb: t.remove, danger: true,
+  command: () => `${commandLine('console user', [name])} --totp=false`,
+  work: () => call('POST', '/v1/accounts', { name, user: true, change_totp: { remove: true } }),
+});
 
 // A call through the API could end with the admin's own session, before the recovery codes have arrived.
 async function addFactor({ name }, who) {

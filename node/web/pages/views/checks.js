@@ -1,11 +1,11 @@
 // The self-test and doctor of each host, and the support archive.
-import { html, useState } from '../lib/ui.js';
+import { html, shared } from '../lib/ui.js';
 import { call, request } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
 import { toneOfFinding, triage } from '../lib/findings.js';
 import { moment } from '../lib/format.js';
 import { run } from '../lib/jobs.js';
-import { Badge } from '../parts/bits.js';
+import { Badge, withCode } from '../parts/bits.js';
 import { Card, detached, operate, useList } from '../parts/operate.js';
 import { t } from '../words.js';
 import { checks } from '../words/hosts.js';
@@ -14,9 +14,6 @@ import { checks } from '../words/hosts.js';
  * @import { Finding } from '../lib/findings.js'
  * @import { May, Pair } from '../lib/types.js'
  */
-
-/** @param {string} text Commands stand between backticks. */
-const withCode = text => text.split('`').map((part, i) => i % 2 ? html`<code>${part}</code>` : part);
 
 /** @param {Finding} finding */
 const line = finding => html`<li>
@@ -57,19 +54,24 @@ function Selftest({ node, admin }) {
   <//>`;
 }
 
+// examinations has doctor's latest result for each node, so that it is still there after a visit to another page.
+const examinations = shared({});
+
 /**
  * Doctor runs only on request, because it starts QEMU.
  * @param {{ node: string }} props
  */
 function Doctor({ node }) {
-  const [findings, setFindings] = useState();
+  const latest = examinations.use()[node];
   const title = checks.doctorOf(node);
-  const examine = () => run({ title }, async () => {
-    setFindings(await call('GET', '/v1/node/doctor?cluster=true', undefined, undefined, { node }));
+  const examine = () => run({ title, cancellable: true }, async (/** @type {unknown} */ _, /** @type {AbortSignal} */ signal) => {
+    const findings = await call('GET', '/v1/node/doctor?cluster=true', undefined, signal, { node });
+    examinations.set({ ...examinations.get(), [node]: { findings, time: Date.now() } });
   });
 
   return html`<${Card} title=${title} actions=${[[checks.runDoctor, examine]]}>
-    ${findings ? html`<${Findings} findings=${findings} />` : html`<p class="quiet">${checks.noDoctor}</p>`}
+    <p class="quiet">${latest ? checks.ranAt(moment(latest.time)) : checks.noDoctor}</p>
+    ${latest && html`<${Findings} findings=${latest.findings} />`}
   <//>`;
 }
 

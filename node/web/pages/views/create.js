@@ -2,83 +2,110 @@
 import { html, useState } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { run } from '../lib/jobs.js';
+import { acceptsGuests } from '../lib/pair.js';
+import { usePoll } from '../lib/poll.js';
+import { advisesForce } from '../lib/refusal.js';
 import { go } from '../lib/route.js';
 import { wishOf } from '../lib/spec.js';
-import { Check, Code, Empty, Failure, Field } from '../parts/bits.js';
+import { Check, Code, Empty, Failure, Field, Refused, valuesOf } from '../parts/bits.js';
 import { fetched, ImageField, importGuest, uploadImage } from '../parts/images.js';
 import { choices, useList } from '../parts/operate.js';
+import { refusalIn } from '../parts/refusal.js';
 import { t } from '../words.js';
 
-const sizes = {
-  linux: { cpus: '1', memory: '1G', size: '10G', firmware: 'bios' }, windows: { cpus: '2', memory: '4G', size: '64G', firmware: 'secure' },
-};
-const usual = { name: '', os: 'linux', ...sizes.linux, network: 'bridge', bridge: 'br0', screen: true, start: true };
+// preview returns what a node would make of the form. No guest has the UUID, so the preview is that of a new one.
+const preview = (form, node, signal) =>
+  call('POST', ofGuest(crypto.randomUUID(), 'preview'), wishOf({ ...form, name: form.name || 'new' }).spec, signal, { node });
+
+const suspects = ['name', 'memory', 'cpus', 'size', 'image', 'cdrom', 'ip', 'gateway', 'dns', 'user', 'key', 'password', 'initrd', 'kernel'];
+
+// fieldAtFault finds the field without which the agent accepts the spec, because a bad spec's error names none.
+async function fieldAtFault(form, node) {
+  const isValid = tried => preview(tried, node).then(() => true, () => false);
+  if (await isValid(form)) return undefined;
+  for (const name of suspects.filter(one => form[one])) {
+    if (await isValid({ ...form, [name]: '' })) return name;
+  }
+  return undefined;
+}
 
 // create returns the error that prevented the guest's creation, if any, for display in the form.
-async function create(form) {
-  const { spec } = wishOf(form);
-  let made, refusal;
+async function create(typed) {
+  const form = { ...typed };
+  let made, refusal, node = form.host;
   await run({ title: t.createNamed(form.name), cancellable: true }, async (tell, signal) => {
     try {
-      const node = form.host || (await call('POST', '/v1/placement', spec, signal)).node;
-      for (const drive of [...spec.disks ?? [], ...spec.cdroms ?? []].filter(one => one.image)) drive.image = await fetched(drive.image, tell, signal, node);
-      made = await call('POST', '/v1/vms', spec, signal, { node });
+      node ||= (await call('POST', '/v1/placement', wishOf(form).spec, signal)).node;
+      for (const field of ['image', 'cdrom'].filter(one => form[one])) {
+        form[field] = await fetched(form[field], tell, signal, node).catch(error => Promise.reject(Object.assign(error, { field })));
+      }
+      made = await call('POST', `/v1/vms?force=${Boolean(form.force)}`, wishOf(form).spec, signal, { node });
     } catch (error) {
-      refusal = error;
+      refusal = signal.aborted ? new Error(t.cancelled) : error;
+      if (refusal.code === 'usage') refusal.field ??= await fieldAtFault(form, node);
       tell({ hidden: true });
       return undefined;
     }
     go('guests', made.name);
-    const started = form.start ? await call('POST', ofGuest(made.name, 'start')) : {};
-    return { warnings: [...new Set([...made.warnings ?? [], ...started.warnings ?? []])] };
+    tell({ warnings: made.warnings });
+    return form.start ? call('POST', ofGuest(made.uuid, 'start')) : undefined;
   });
   return refusal;
 }
 
 export function Create({ pair, may }) {
-  const isGrown = pair.status.cluster?.grown;
-  const [typed, setTyped] = useState({ ...usual, host: isGrown ? '' : pair.self, protection: pair.peer ? 'restart' : 'none', durable: true });
+  const [typed, setTyped] = useState({ name: '', os: 'linux', start: true });
   const [attempt, setAttempt] = useState({});
-  const node = typed.host || pair.self, bridges = useList('/v1/node/bridges', 0, node).value ?? [];
-  const hosts = { ...isGrown && { '': t.bestHost }, ...choices(pair.hosts.filter(host => host.reachable).map(host => host.name)) };
+  const usable = pair.hosts.filter(acceptsGuests).map(host => host.name);
+  const hosts = pair.status.cluster?.grown ? { '': t.bestHost, ...choices(usable) } : choices(usable.length ? usable : [pair.self]);
+  const host = [typed.host, '', pair.self, ...usable].find(name => Object.hasOwn(hosts, name)), node = host || pair.self;
+  const bridges = useList('/v1/node/bridges', 0, node).value;
   const pools = choices(useList('/v1/pools', 0).value?.filter(pool => pool.node === node).map(pool => pool.name) ?? []);
+  const defaults = usePoll(may('administer') && (signal => preview({ os: typed.os }, node, signal)), 0, [typed.os, node]);
   if (!may('administer')) return html`<${Empty}><h1>${t.administratorsOnly}</h1><//>`;
-  const form = Object.fromEntries(Object.entries(typed).map(([word, value]) => [word, word === 'password' ? value : value.trim?.() ?? value]));
-  if (!bridges.includes(form.bridge)) form.bridge = bridges[0] ?? '';
+  const usual = defaults.error ? undefined : defaults.value?.spec;
+  const networks = Object.fromEntries(Object.entries(t.networks).filter(([kind]) => kind !== 'bridge' || bridges?.length));
+  const form = Object.fromEntries(Object.entries({ ...typed, host }).map(([word, value]) => [word, word === 'password' ? value : value.trim?.() ?? value]));
+  if (!networks[form.network]) form.network = bridges?.length ? 'bridge' : 'none';
+  if (!bridges?.includes(form.bridge)) form.bridge = bridges?.[0] ?? '';
   if (!pools[form.pool]) form.pool = '';
-  const set = (name, value) => setTyped(was => ({ ...was, ...name === 'os' && sizes[value], [name]: value }));
+  const level = form.protection ?? usual?.protection.level;
+  const set = (name, value) => setTyped(was => ({ ...was, [name]: value }));
   const bind = name => ({ name, value: typed[name] ?? '', onInput: event => set(name, event.target.value) });
-  const tick = name => ({ name, checked: typed[name], onChange: event => set(name, event.target.checked) });
+  const tick = name => ({ name, checked: Boolean(typed[name]), onChange: event => set(name, event.target.checked) });
+  const takeUpload = image => set(/\.iso$/i.test(image.name) ? 'cdrom' : 'image', image.name);
   const isBound = [form.image, form.cdrom, form.kernel].some(file => file?.startsWith('/')); // a guest is created where its files are
   const submit = async event => {
     event.preventDefault();
-    setAttempt({ busy: true });
-    setAttempt({ error: await create(form) });
+    setAttempt({ busy: true, offersForce: attempt.offersForce });
+    const error = await create(form);
+    setAttempt({ error: error && refusalIn(event.target, error, valuesOf(event.target)), offersForce: form.force || (error && advisesForce(error)) });
   };
   return html`<div class="row">
       <h1 class="grow">${t.newGuest}</h1>
-      <button onClick=${() => uploadImage(node)}>${t.uploadImage}</button><button onClick=${() => importGuest(node)}>${t.importGuest}</button>
+      <button onClick=${() => uploadImage(node, takeUpload)}>${t.uploadImage}</button><button onClick=${() => importGuest(node)}>${t.importGuest}</button>
     </div>
-    <form class="beside wide" onSubmit=${submit}>
+    <form class="beside wide" data-forcible onSubmit=${submit}><${Refused.Provider} value=${attempt.error}>
       <div class="stack">
         <section class="card fields">
           <h2>${t.machine}</h2>
           <${Field} label=${t.name} required ...${bind('name')} />
-          <${Field} label=${t.host} options=${hosts} ...${bind('host')} />
+          <${Field} label=${t.host} options=${hosts} ...${bind('host')} value=${host} />
           <${Field} label=${t.system} options=${t.systems} ...${bind('os')} />
-          <${Field} label=${t.firmware} options=${t.firmwares} ...${bind('firmware')} />
-          <${Field} label=${t.cpus} type="number" min="1" required ...${bind('cpus')} />
-          <${Field} label=${t.memory} hint=${t.sizeHint} required ...${bind('memory')} />
+          <${Field} label=${t.firmware} options=${{ '': t.automatic, ...t.firmwares }} ...${bind('firmware')} />
+          <${Field} label=${t.cpus} type="number" min="1" placeholder=${usual?.cpus} ...${bind('cpus')} />
+          <${Field} label=${t.memory} hint=${t.sizeHint} placeholder=${usual?.memory} ...${bind('memory')} />
           <${ImageField} node=${node} label=${t.diskImage} hint=${t.imageHint(node)} ...${bind('image')} />
-          <${Field} label=${t.diskSize} hint=${t.diskSizeHint} ...${bind('size')} />
+          <${Field} label=${t.diskSize} hint=${t.diskSizeHint} required=${Boolean(form.cdrom && !form.image)} ...${bind('size')} />
           <${ImageField} node=${node} label=${t.cdImage} hint=${t.cdHint} ...${bind('cdrom')} />
           <${Field} label=${t.pool} options=${{ '': t.defaultPool, ...pools }} ...${bind('pool')} value=${form.pool} />
+          <${Field} label=${t.display} hint=${t.displayHint} options=${{ '': t.automatic, ...t.displays }} ...${bind('display')} />
         </section>
         <section class="card fields">
           <h2>${t.network}</h2>
-          <${Field} label=${t.connection} options=${t.networks} ...${bind('network')} />
-          <${Field} label=${t.bridge} required disabled=${form.network !== 'bridge'} options=${choices(bridges)}
-            hint=${bridges.length ? undefined : t.noBridge(node)} ...${bind('bridge')} value=${form.bridge} />
+          <${Field} label=${t.connection} options=${networks} ...${bind('network')} value=${form.network} />
+          <${Field} label=${t.bridge} required disabled=${form.network !== 'bridge'} options=${choices(bridges ?? [])}
+            hint=${bridges?.length === 0 ? t.noBridge(node) : undefined} ...${bind('bridge')} value=${form.bridge} />
           <${Field} label=${t.ipAddress} hint=${t.ipHint} disabled=${form.network !== 'bridge'} ...${bind('ip')} />
           <${Field} label=${t.vlan} type="number" min="1" max="4094" disabled=${form.network !== 'bridge'} ...${bind('vlan')} />
           <${Field} label=${t.gateway} disabled=${form.network !== 'bridge'} ...${bind('gateway')} />
@@ -86,11 +113,11 @@ export function Create({ pair, may }) {
         </section>
         <section class="card fields" role="group" aria-labelledby="protection">
           <h2 id="protection">${t.protection}</h2>
-          ${Object.entries(t.levels).map(([level, words]) => html`<label class="choice">
-            <input type="radio" name="protection" value=${level} checked=${form.protection === level} onChange=${() => set('protection', level)} />
+          ${Object.entries(t.levels).map(([one, words]) => html`<label class="choice">
+            <input type="radio" name="protection" value=${one} checked=${one === level} onChange=${() => set('protection', one)} />
             <strong>${words.name}</strong><small>${words.text}</small>
           </label>`)}
-          <${Check} label=${t.durableAdvice} disabled=${form.protection !== 'resume'} ...${tick('durable')} />
+          <${Check} label=${t.durableAdvice} disabled=${level !== 'resume'} ...${tick('durable')} checked=${form.durable ?? true} />
         </section>
         <details class="card">
           <summary>${t.more}</summary>
@@ -107,10 +134,10 @@ export function Create({ pair, may }) {
       <section class="card stack sticky">
         <h2>${t.sameAsCommand}</h2>
         <${Code} text=${wishOf(form).command} />
-        <${Check} label=${t.withScreen} ...${tick('screen')} />
         <${Check} label=${t.startAtOnce} ...${tick('start')} />
-        <${Failure} error=${attempt.error} />
-        <button class="primary" disabled=${attempt.busy}>${t.createOn(form.host || (isBound ? pair.self : t.theBestHost), form.start)}</button>
+        ${attempt.offersForce && html`<${Check} label=${t.skipCheck} ...${tick('force')} />`}
+        <${Failure} error=${attempt.error ? !attempt.error.field && attempt.error : defaults.error} />
+        <button class="primary" disabled=${attempt.busy || !bridges}>${t.createOn(form.host || (isBound ? pair.self : t.theBestHost), form.start)}</button>
       </section>
-    </form>`;
+    <//></form>`;
 }

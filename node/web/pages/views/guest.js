@@ -1,8 +1,9 @@
 // The page of one guest.
-import { html } from '../lib/ui.js';
+import { html, useEffect, useRef } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { useEvents } from '../lib/events.js';
 import { listing, neighboursOf } from '../lib/guests.js';
+import { isEventOf } from '../lib/identity.js';
 import { changes } from '../lib/jobs.js';
 import { toneOf } from '../lib/pair.js';
 import { usePoll } from '../lib/poll.js';
@@ -10,6 +11,7 @@ import { to } from '../lib/route.js';
 import { Alarms } from '../parts/alarms.js';
 import { GuestBackups } from '../parts/backups.js';
 import { Badge, Code, Empty } from '../parts/bits.js';
+import { Boundary } from '../parts/boundary.js';
 import { Events } from '../parts/events.js';
 import { Facts } from '../parts/facts.js';
 import { GuestLoad } from '../parts/load.js';
@@ -25,7 +27,7 @@ import { summary } from '../words/guest.js';
 
 const History = ({ guest, pair }) => html`<section class="card">
   <h2 class="unseen">${t.events}</h2>
-  <${Events} events=${useEvents(pair, 168).filter(event => event.vm === guest.name).slice(-60)} />
+  <${Events} events=${useEvents(pair, 168).filter(event => isEventOf(guest, event)).slice(-60)} />
 </section>`;
 
 // ByHand shows the command for a manual failover. There is no button, because only a person at the host
@@ -43,15 +45,35 @@ const parts = {
   summary: Summary, screen: Screen, serial: Serial, graphs: GuestLoad, settings: Settings, snapshots: Snapshots, backups: GuestBackups, events: History,
 };
 
+// useGuest finds a guest by the name or UUID in the address, and follows it through a rename.
+function useGuest(guests, name, tab) {
+  const shown = useRef();
+  const guest = guests.find(one => one.uuid === (shown.current ?? name)) ?? guests.find(one => one.name === name);
+  shown.current = guest?.uuid;
+  useEffect(() => {
+    if (guest && ![guest.name, guest.uuid].includes(name)) location.replace(to('guests', guest.name, tab ?? ''));
+  }, [guest?.name]);
+  return guest;
+}
+
+// detailsOf adds next, the spec with the pending changes, with which the forms begin.
+async function detailsOf(uuid, isAdmin, signal) {
+  const details = await call('GET', ofGuest(uuid), undefined, signal);
+  const preview = isAdmin && details.pending && await call('POST', ofGuest(uuid, 'preview'), {}, signal).catch(() => {}); // the page works without it
+  return { ...details, next: preview?.next ?? details.spec };
+}
+
 export function Guest({ pair, may, name, tab }) {
-  const brief = pair.status.vms.find(one => one.name === name);
-  const { spec, disks } = usePoll(brief && (signal => call('GET', ofGuest(name), undefined, signal)), 10000, [changes.use()]).value ?? {};
+  const brief = useGuest(pair.status.vms, name, tab);
+  const details = usePoll(brief && (signal => detailsOf(brief.uuid, may('administer'), signal)), 10000,
+    [changes.use(), brief?.uuid, JSON.stringify(brief?.pending)]).value;
+  const { spec, next: nextSpec, disks } = details?.uuid === brief?.uuid && details || {};
   if (!brief) return html`<${Empty}><h1>${t.noSuchGuest(name)}</h1><a href=${to()}>${t.backToPair}</a><//>`;
   const guest = { ...brief, disks: brief.disks?.map(disk => ({ ...disks?.find(one => one.path === disk.path), ...disk })) }; // a list has no sizes
   const [previous, next] = neighboursOf(brief, pair.status.vms, listing.get());
   const tabs = Object.keys(parts)
     .filter(one => ({ screen: may('operate') && spec?.display === 'vnc', serial: may('operate'), settings: may('administer') })[one] ?? true);
-  const shown = tabs.includes(tab) ? tab : tabs[0], alarms = pair.alarms.filter(alarm => alarm.vm === name);
+  const shown = tabs.includes(tab) ? tab : tabs[0], alarms = pair.alarms.filter(alarm => alarm.vm === guest.name);
   return html`
     <nav class="row neighbours" aria-label=${t.guests}>
       <a class="grow" href=${to('guests')}>${t.allGuests}</a>
@@ -60,7 +82,7 @@ export function Guest({ pair, may, name, tab }) {
     </nav>
     <div class="row heading">
       <div class="row grow">
-        <h1>${name}</h1>
+        <h1>${guest.name}</h1>
         <${Badge} tone=${toneOf(guest)}>${t.stateOn(guest.template ? t.template : t.states[guest.state] ?? guest.state, guest.owner)}<//>
         ${guest.locked && html`<${Badge} tone="idle">${summary.locked}<//>`}
         ${guest.reason && html`<span class="quiet">${guest.reason}</span>`}
@@ -77,7 +99,7 @@ export function Guest({ pair, may, name, tab }) {
         <nav class="tabs" aria-label=${name}>
           ${tabs.map(one => html`<a href=${to('guests', name, one)} aria-current=${one === shown ? 'page' : undefined}>${tabNames[one]}</a>`)}
         </nav>
-        <${parts[shown]} ...${{ guest, spec, pair, may }} />
+        <${Boundary} key=${shown + guest.uuid}><${parts[shown]} ...${{ guest, spec, nextSpec, pair, may }} /><//>
       </div>
       <${Facts} ...${{ guest, spec, may }} />
     </div>`}`;

@@ -5,7 +5,7 @@ import { commandLine, withoutEmpty } from '../lib/command.js';
 import { labelsOf, listed, listing, partnerOf } from '../lib/guests.js';
 import { carryOut, run } from '../lib/jobs.js';
 import { useVitals } from '../lib/load.js';
-import { coverOf, isProtected, toneOf } from '../lib/pair.js';
+import { acceptsGuests, coverOf, isProtected, toneOf } from '../lib/pair.js';
 import { warningOf } from '../lib/power.js';
 import { to } from '../lib/route.js';
 import { backupText, loadText, unknown, uptimeText } from '../lib/vitals.js';
@@ -42,29 +42,29 @@ async function applyTo(guests, { label, textFor, danger, fields, command, atOnce
   });
   if (!options) return;
   run({ title, cancellable: true, progress: 0 }, async (tell, signal) => {
-    const queue = [...guests], failures = [], warnings = [];
+    const queue = [...guests], failures = [];
     let done = 0;
     await Promise.all(Array.from({ length: atOnce }, async () => {
       for (let guest; !signal.aborted && (guest = queue.shift());) {
         try {
-          warnings.push(...(await work(guest, options, signal)).warnings ?? []);
+          tell({ warnings: (await work(guest, options, signal)).warnings });
         } catch (error) {
-          failures.push(`${guest.name}: ${error.message}.`);
+          failures.push(`${guest.name}: ${error.message}. ${error.hint ?? ''}`);
         }
         tell({ progress: ++done / guests.length, text: t.partOf(done, guests.length) });
       }
     }));
     signal.throwIfAborted();
     if (failures.length) throw Object.assign(new Error(t.someFailed(failures.length, guests.length)), { hint: failures.join(' ') });
-    return { warnings: [...new Set(warnings)] };
   });
 }
 
-function Row({ guest, tick, vitals }) {
+function Row({ guest, tick, vitals, isAmbiguous }) {
   const cover = coverOf(guest);
   return html`<tr data-row=${guest.name}>
     ${tick && html`<td>${tick}</td>`}
-    <th scope="row"><a href=${to('guests', guest.name)}>${guest.name}</a> ${guest.pending && html`<${Badge} tone="warn">${t.pending}<//>`}
+    <th scope="row"><a href=${to('guests', isAmbiguous ? guest.uuid : guest.name)}>${guest.name}</a>
+      ${' '}${guest.pending && html`<${Badge} tone="warn">${t.pending}<//>`}
       ${' '}${guest.locked && html`<${Badge} tone="idle">${summary.locked}<//>`}</th>
     <td><${Badge} tone=${toneOf(guest)}>${guest.template ? t.template : t.states[guest.state] ?? guest.state}<//></td>
     <td class="node">${guest.owner}</td>
@@ -82,7 +82,7 @@ function Row({ guest, tick, vitals }) {
 
 export function Guests({ pair: { status, hosts }, may }) {
   const how = listing.use(), set = change => listing.set({ ...listing.get(), ...change }), [ticked, setTicked] = useState([]);
-  const vitals = useVitals();
+  const vitals = useVitals(), byName = Map.groupBy(status.vms, guest => guest.name);
   const guests = listed(status.vms, how, vitals), selected = guests.filter(guest => ticked.includes(guest.uuid)); // never one that the filter hides
   const filter = name => ({ name, value: how[name], onInput: event => set({ [name]: event.target.value }) });
   const among = (all, names, chosen) => ({ '': all, ...choices([...names, chosen].filter(Boolean).sort()) });
@@ -100,7 +100,7 @@ export function Guests({ pair: { status, hosts }, may }) {
     </div>
     <div class="row bulk">
       <span class="grow quiet" role="status">${t.listedGuests(guests.length, status.vms.length, selected.length)}</span>
-      ${may('operate') && actionsFor(hosts.filter(host => host.reachable).map(host => host.name)).map(action => html`
+      ${may('operate') && actionsFor(hosts.filter(acceptsGuests).map(host => host.name)).map(action => html`
         <button class="small" disabled=${!selected.some(action.fits)} onClick=${() => applyTo(selected.filter(action.fits), action)}>${action.label}</button>`)}
     </div>
     ${guests.length === 0 ? html`<${Empty}>${status.vms.length ? t.noMatch : t.noGuests}<//>` : html`<div class="card table"><table aria-label=${t.guests}>
@@ -113,6 +113,6 @@ export function Guests({ pair: { status, hosts }, may }) {
         <th scope="col" class="wide-only quiet">${t.labels}</th>
       </tr></thead>
       <tbody>${guests.map(guest => html`<${Row} key=${guest.uuid} guest=${guest} vitals=${vitals.get(guest.uuid)}
-        tick=${tick([guest], t.select(guest.name))} />`)}</tbody>
+        isAmbiguous=${byName.get(guest.name).length > 1} tick=${tick([guest], t.select(guest.name))} />`)}</tbody>
     </table></div>`}`;
 }

@@ -3,6 +3,8 @@ import { html } from '../lib/ui.js';
 import { call } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
 import { bytes, moment } from '../lib/format.js';
+import { namedCall } from '../lib/jobs.js';
+import { maintenanceOutcome } from '../lib/results.js';
 import { Badge, Check, Code, Field, List } from '../parts/bits.js';
 import { ask } from '../parts/dialog.js';
 import { Images } from '../parts/images.js';
@@ -15,9 +17,8 @@ const setMaintenance = (node, on) => operate({
   command: () => commandLine('node maintenance', [on ? 'on' : 'off'], { node }),
   work: async (_, tell) => {
     tell({ detached: true });
-    const { moved, stay } = await call('POST', '/v1/node/maintenance', { on }, undefined, { node, detach: true });
-    if (stay?.length) throw new Error(stay.map(({ vm, reason }) => t.stays(vm, node, reason)).join(' '));
-    return { text: moved?.length ? t.drained(moved.join(', ')) : undefined };
+    const report = await namedCall(tell.allowCancel(), node, routing => call('POST', '/v1/node/maintenance', { on }, undefined, routing));
+    return maintenanceOutcome(report, on);
   },
 });
 
@@ -42,20 +43,19 @@ const Witness = ({ witness }) => html`<${Card} title=${t.witnessNamed(witness.na
 <//>`;
 
 // addHost prepares the cluster, and shows the command with which the new host joins it.
-async function addHost({ status: { cluster }, hosts }) {
+function addHost({ status: { cluster }, hosts }) {
   const grows = hosts.length === 2 && !cluster.grown;
-  let token;
-  const isPrepared = await operate({
+  operate({
     title: t.addHost, text: grows ? t.growText : t.addHostText, verb: t.createJoinCommand,
     fields: !cluster && html`<${Field} label=${t.clusterName} name="name" required />`,
     command: ({ name }) => cluster ? `${grows ? 'vmctl cluster grow\n' : ''}vmctl cluster token` : commandLine('cluster init', [name || 'NAME']),
     work: async ({ name }) => {
       const prepared = !cluster ? await call('POST', '/v1/cluster/init', { name }) : grows && await call('POST', '/v1/cluster/grow', {});
-      token = await call('POST', '/v1/cluster/token');
+      const token = await call('POST', '/v1/cluster/token');
+      ask({ title: t.addHost, text: t.joinText(moment(token.expires)), fields: html`<${Code} text=${token.command} />` });
       return { warnings: prepared.warnings };
     },
   });
-  if (isPrepared) ask({ title: t.addHost, text: t.joinText(moment(token.expires)), fields: html`<${Code} text=${token.command} />` });
 }
 
 function addPool(nodes) {
@@ -68,13 +68,15 @@ function addPool(nodes) {
     command: values => on(values).map(node =>
       commandLine('pool add', [values.name || 'NAME', values.location || 'LOCATION'], { ...options(values), node })).join('\n'),
     work: async values => {
-      let pool;
+      const warnings = [];
       for (const dryRun of [true, false]) {
         for (const node of on(values)) {
-          pool = await call('POST', '/v1/pools', { name: values.name, location: values.location, ...options(values), dry_run: dryRun }, undefined, { node });
+          const mapping = { name: values.name, location: values.location, ...options(values), dry_run: dryRun };
+          const pool = await call('POST', '/v1/pools', mapping, undefined, { node });
+          warnings.push(...pool.warnings ?? []);
         }
       }
-      return pool;
+      return { warnings };
     },
   });
 }
@@ -118,7 +120,7 @@ function mapDevice(nodes, device) {
     command: values => commandLine('device add', [values.name || 'NAME'], {
       on: on(values).map(([node, location]) => `${node}=${location || 'none'}`), force: Boolean(values.force),
     }),
-    work: values => call('POST', '/v1/devices', { name: values.name, on: Object.fromEntries(on(values)), force: Boolean(values.force) }),
+    work: values => call('POST', '/v1/devices', { name: values.name, on: Object.fromEntries(on(values)), force: Boolean(values.force), if_absent: !device }),
   });
 }
 

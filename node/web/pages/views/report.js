@@ -51,21 +51,23 @@ function Guests({ report }) {
   return html`<div class="card table" tabindex="0" role="region" aria-label=${words.title}><table>
     ${head(titles)}
     ${report.guests.map(guest => html`<tbody key=${guest.uuid} data-report=${guest.vm}>
-      <tr>
+      <tr class="named">
         <th scope="row" rowspan="2">${guest.vm}${guest.removed && html` <small>${words.removed}, ${guest.uuid.slice(0, 8)}</small>`}</th>
-        ${figuresOf(guest).map(figure => html`<td class="figure">${figure}</td>`)}
+        ${figuresOf(guest).map((figure, i) => html`<td class="figure" data-title=${titles[i + 1]}>${figure}</td>`)}
       </tr>
       <tr class="drawn"><td colspan=${titles.length - 1}><${Bar} guest=${guest} /></td></tr>
     </tbody>`)}
-    <tbody><tr><td /><td colspan=${titles.length - 1}>
+    <tbody><tr class="drawn"><td /><td colspan=${titles.length - 1}>
       <div class="axis"><small>${moment(report.since)}</small><small>${moment(report.until)}</small></div>
     </td></tr></tbody>
   </table></div>`;
 }
 
-/** @param {Failover} failover */
-const lossText = ({ lost, lost_seconds: lostSeconds = 0 }) =>
-  lost === 'checkpoint' ? words.lostLast(seconds(lostSeconds)) : words.losses[lost] ?? lost;
+/**
+ * The seconds end at the last contact with the failed host, and the guest may have run on after that.
+ * @param {Failover} failover
+ */
+const lossText = ({ lost, lost_seconds: lostSeconds }) => lostSeconds ? words.lostLast(seconds(lostSeconds)) : words.losses[lost] ?? lost;
 
 /** @param {{ guests: GuestReport[] }} props */
 function Failovers({ guests }) {
@@ -75,9 +77,12 @@ function Failovers({ guests }) {
   return all.length > 0 && html`<h2>${words.failovers}</h2>
     <div class="card table" tabindex="0" role="region" aria-label=${words.failovers}><table>
       ${head([words.time, words.guest, words.hosts, words.cause, words.lost])}
-      <tbody>${all.map(failover => html`<tr data-failover=${failover.vm}>
-        <td class="figure">${moment(failover.time)}</td><td>${failover.vm}</td><td>${words.fromTo(failover.from, failover.to)}</td>
-        <td>${words.causes[failover.cause] ?? failover.cause}</td><td>${lossText(failover)}</td>
+      <tbody>${all.map(failover => html`<tr class="named" data-failover=${failover.vm}>
+        <th scope="row" class="figure">${moment(failover.time)}</th>
+        <td data-title=${words.guest}>${failover.vm}</td>
+        <td data-title=${words.hosts}>${words.fromTo(failover.from, failover.to)}</td>
+        <td data-title=${words.cause}>${words.causes[failover.cause] ?? failover.cause}</td>
+        <td data-title=${words.lost}>${lossText(failover)}</td>
       </tr>`)}</tbody>
     </table></div>`;
 }

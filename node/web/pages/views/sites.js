@@ -1,6 +1,6 @@
 // The guests that are replicated with other sites, and their recovery points.
 import { html, useState } from '../lib/ui.js';
-import { bytes, moment, seconds } from '../lib/format.js';
+import { bytes, exactMoment, moment, seconds } from '../lib/format.js';
 import { ofCopy } from '../lib/recovery.js';
 import { to } from '../lib/route.js';
 import { CopyAge } from '../parts/backups.js';
@@ -36,7 +36,7 @@ function Points({ copy, admin }) {
     <${Failure} error=${error} />
     ${!error && value === undefined && html`<${Bar} label=${sites.points} />`}
     ${value !== undefined && !points.length && html`<p class="quiet">${sites.noPoints}</p>`}
-    ${newest.map(point => html`<${Item} key=${point.id} name=${moment(point.time)} actions=${admin && recoveries(copy, point)}
+    ${newest.map(point => html`<${Item} key=${point.id} name=${exactMoment(point.time)} actions=${admin && recoveries(copy, point)}
       details=${[[point.id.slice(0, 8), bytes(point.bytes), sites.added(bytes(point.stored_bytes)),
         point.kept_until && sites.keptUntil(moment(point.kept_until))]]} />`)}
     ${points.length > shown && html`<button onClick=${() => setShown(shown + pageSize)}>${sites.olderPoints}</button>`}

@@ -14,7 +14,7 @@ export function Timeline({ pair }) {
   const [sought, seek] = useState(''), [grave, setGrave] = useState(false);
   const events = useEvents(pair, hours);
   const failovers = useFailovers(pair, hours);
-  const found = events.filter(event => (!grave || event.severity !== 'info') &&
+  const found = events.filter(event => (!grave || (event.severity !== 'info' && !event.rehearsal)) &&
     [event.vm, event.kind, event.message].join(' ').toLowerCase().includes(sought.toLowerCase()));
   return html`
     <div class="row">

@@ -16,5 +16,14 @@ export const account = {
   codesOf: (/** @type {string} */ name) => `Recovery codes of ${name}`,
   codesText: 'Keep them apart from the phone. They are shown only once, and each replaces the app for one login.',
   logInAgain: 'The sessions of this user have ended. Wait for the app’s next code before you log in.',
-  stored: 'I have stored them',
+  stored: 'I have stored this',
+
+  changePassword: 'Change the password',
+  passwordText: 'All your sessions end, and you log in again with the new password.',
+  oldPassword: 'Present password',
+  newPassword: 'New password',
+  repeatPassword: 'New password, again',
+  passwordsDiffer: 'The two passwords differ.',
+  keepsPassword: 'At least 12 characters. Leave empty to keep the password.',
+  endsSessions: 'A new password or role ends the sessions of this user.',
 };

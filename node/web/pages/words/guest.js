@@ -61,5 +61,4 @@ export const instant = {
   finishTitle: (/** @type {string} */ name) => `Finish the restore of ${name}`,
   finishText: 'Use this if the source is damaged. The rest is read from any intact copy, and the guest keeps all that it has written.',
   acceptLoss: 'Accept loss: write zeroes where no copy is intact',
-  lost: (/** @type {string} */ size, /** @type {string} */ part) => `${size} of ${part} were lost, and read as zeroes.`,
 };

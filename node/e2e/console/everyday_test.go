@@ -1,0 +1,277 @@
+//go:build long
+
+package console
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"vmctl/snapshot/repository/damagetest"
+)
+
+// TestConsoleEveryDay submits forms with their defaults, with bad input and after a change behind their backs.
+func TestConsoleEveryDay(t *testing.T) {
+	u := newUserOfPair(t, 2)
+	_, err := u.B.CreateFirmwareGuest(t.Context(), "till", "--disk", "image="+u.files.Disk, "--protection", "none", "--start")
+	must(t, err)
+	u.openConsoleOf(u.B)
+
+	u.step("defaults", u.testDefaultsOfANewGuest)
+	u.step("stale-dialogs", u.testStaleDialogs)
+	u.step("pending", u.testWithdrawPendingChange)
+	u.step("schedules", u.testSchedules)
+	u.step("repair", u.testCheckWithRepair)
+	u.step("stored-disks", u.testStoredDisks)
+	u.step("failed-page", u.testFailedPage)
+	u.step("secrets", u.testSecretsAndSessions)
+	u.step("own-account", u.testOwnAccount)
+	u.step("roles", u.testPagesOfEachRole)
+}
+
+func (u *user) awaitErrorAt(field, text string) {
+	u.t.Helper()
+	u.awaitElement(".field:has([name="+field+"][aria-invalid]) [role=alert]", text)
+}
+
+func (u *user) testDefaultsOfANewGuest() {
+	image := filepath.Join(u.Dir, "large.qcow2")
+	must(u.t, exec.Command("qemu-img", "create", "-q", "-f", "qcow2", image, "11G").Run())
+
+	u.openPage("new")
+	u.awaitElement("input[value=restart]:checked", "")
+	u.click("button", "Upload an image")
+	u.fillForm("file", image)
+	u.finishForm()
+	u.awaitElement(".code pre", "--disk image=large.qcow2")
+
+	u.fill("name", "web")
+	for _, bad := range [][3]string{{"memory", "lots", "unknown unit"}, {"size", "1G", "cannot shrink"}} {
+		u.fill(bad[0], bad[1])
+		u.click("button", "Create on b")
+		u.awaitErrorAt(bad[0], bad[2])
+		u.screenshot("refused-" + bad[0])
+		u.fill(bad[0], "")
+	}
+	u.discardErrors("400")
+
+	u.fill("image", "")
+	u.click("button", "Create on b")
+	u.awaitElement(".heading", "running on b")
+	u.awaitJobs()
+	u.vmctl(u.B, "vm", "kill", "web")
+}
+
+func (u *user) testStaleDialogs() {
+	u.awaitElement(".heading", "stopped on b")
+	u.click(".heading button", "Migrate to a")
+	u.vmctl(u.B, "migrate", "web", "--to", "a")
+	u.confirm()
+	u.awaitElement("dialog [role=alert]", "on node a already")
+	u.click("dialog button", "Cancel")
+	u.discardErrors("409")
+
+	u.click(".heading button", "Remove")
+	u.fill("name", "web")
+	u.vmctl(u.A, "vm", "rename", "web", "shop")
+	u.confirm()
+	u.awaitElement("dialog [role=alert]", "Nothing was done")
+	u.click("dialog button", "Cancel")
+
+	u.awaitElement("h1", "shop")
+	u.click(".tabs a", "Events")
+	u.awaitElement(".events", "web created")
+
+	u.vmctl(u.A, "vm", "rm", "shop")
+	u.vmctl(u.B, "vm", "create", "shop", "--memory", "32M")
+	u.awaitElement(".events", "shop created")
+	u.awaitNoElement(".events", "renamed")
+	u.discardErrors("404") // the page may have asked for the removed guest
+}
+
+func (u *user) testWithdrawPendingChange() {
+	u.vmctl(u.B, "vm", "set", "till", "--memory", "200M", "--pending")
+	u.openPage("guests/till/settings")
+	u.awaitElement("[data-card='Pending changes']", "200MiB")
+	u.openForm("card=Limits", "Edit", "io-write", "50M")
+	u.confirmWithResult("Done.")
+
+	memory := u.readText("[data-card='CPUs and memory'] dd:nth-of-type(2)")
+	u.submitForm("card='CPUs and memory'", "Edit", "memory", memory)
+	u.awaitNoElement("[data-card='Pending changes']", "")
+}
+
+func (u *user) testSchedules() {
+	must(u.t, os.Mkdir(u.Dir+"/nas", 0o700))
+	u.vmctl(u.B, "backup", "target", "add", "nas", "dir:"+u.Dir+"/nas")
+	u.openPage("backups")
+	u.openForm("card=Schedules", "Add a schedule", "vm", "till", "schedule", "sometimes")
+	u.confirm()
+	u.awaitErrorAt("schedule", "sometimes")
+	u.checkPage("schedule-refused")
+	u.discardErrors("400")
+	u.fill("schedule", "02:00,14:00")
+	u.confirmWithResult("means the minutes")
+	u.awaitElement("[data-item='till to nas']", "next on")
+
+	u.openForm("card=Schedules", "Add a schedule")
+	u.vmctl(u.B, "backup", "run", "--schedule", "yearly")
+	u.confirm()
+	u.awaitErrorAt("vm", "already has one")
+	u.click("dialog button", "Cancel")
+	u.discardErrors("409")
+}
+
+func (u *user) testCheckWithRepair() {
+	u.openPage("guests/till/backups")
+	u.awaitElement("[data-card=Schedules]", "till")
+	u.vmctl(u.B, "snapshot", "create", "till", "plain", "--no-memory")
+	u.vmctl(u.B, "backup", "run", "till", "--no-memory")
+	u.awaitElement("[data-card=Backups] .item", "disks only")
+
+	damagetest.RotLargestPack(u.t, u.Dir+"/nas")
+	u.openPage("backups")
+	u.openForm("item=nas", "Check", "read", "")
+	u.confirm()
+	u.awaitElement(".job.warn", "repaired. Examine")
+	u.checkPage("repaired")
+	u.openPage("timeline")
+	u.awaitElement(".events", "repository-repaired")
+}
+
+func (u *user) testStoredDisks() {
+	u.openPage("guests/till/backups")
+	u.openForm("card=Backups", "Attach")
+	u.confirmWithResult("read-only")
+	u.openPage("guests/till/settings")
+	u.vmctl(u.B, "vm", "kill", "till") // its firmware releases no disk
+	u.submitForm("item=stored1", "Detach")
+	u.click(".heading button", "Start")
+	u.awaitElement(".heading", "running on b")
+
+	u.openPage("guests/till/snapshots")
+	u.openForm("snapshot=plain", "Restore")
+	u.awaitElement("dialog", "powered off")
+	u.checkPage("restore")
+	u.confirmWithResult("till boots")
+
+	u.waitUntil(`[...document.querySelectorAll('.heading [aria-disabled]')].some(e => e.textContent === 'Remove' && e.title.includes('not stopped'))`)
+	u.vmctl(u.B, "vm", "rm", "till", "--force")
+	u.awaitElement("h1", "No guest is named")
+	u.openPage("backups")
+	u.awaitElement("[data-item='till, plain']", "disks only")
+	u.checkPage("removed-guest")
+	u.submitForm("item='till (removed) to nas'", "Remove")
+	u.submitForm("item='till, plain'", "Clone", "name", "till2")
+	u.submitForm("item='till, plain'", "Remove")
+	u.awaitNoElement("[data-item='till, plain']", "")
+	u.discardErrors("404")
+}
+
+// testFailedPage takes a function away that only the table of guests and the lists of events use.
+func (u *user) testFailedPage() {
+	u.openPage("hosts")
+	u.awaitElement("h1", "Hosts")
+	must(u.t, u.eval("window.groupBy = Map.groupBy, delete Map.groupBy", nil))
+	u.openPage("guests")
+	u.awaitElement("main [role=alert]", "This page has failed")
+	u.openPage("hosts")
+	u.awaitElement("h1", "Hosts")
+	must(u.t, u.eval("void (Map.groupBy = groupBy)", nil))
+	u.takeEvents() // the console logs the fault
+}
+
+func (u *user) addUser(name, role string) {
+	u.click("button", "New user")
+	u.fillForm("name", name, "secret", password, "role", role)
+	u.finishForm()
+}
+
+func (u *user) logIn(name, secret string) {
+	u.t.Helper()
+	u.awaitElement("button", "Log in")
+	u.fill("name", name)
+	u.fill("secret", secret)
+	u.pressKey("Enter", 13, 0)
+	u.awaitElement(".who", name)
+}
+
+func (u *user) testSecretsAndSessions() {
+	u.openPage("access")
+	u.addUser("anna", "administer")
+	u.addUser("ben", "look")
+
+	newToken := func(name string) {
+		u.click("button", "New token")
+		u.fill("name", name)
+		u.confirm()
+		u.awaitElement("dialog[open] pre", "vmctl_")
+	}
+	newToken("first")
+	for range 3 {
+		u.pressKey("Escape", 27, 0)
+	}
+	u.awaitElement("dialog[open] pre", "vmctl_")
+	u.waitUntil(`!dispatchEvent(new Event('beforeunload', {cancelable: true}))`)
+	u.checkPage("secret")
+
+	// Another tab shares the cookie, so this page meets no expired session.
+	must(u.t, u.eval(fmt.Sprintf(`void fetch('/session', {method: 'POST', body: JSON.stringify({name: 'ben', secret: %q})})`, password), nil))
+	u.awaitElement(".who", "ben")
+	u.waitUntil(`!document.querySelector('dialog, .job')`)
+
+	u.click("[aria-label='Log out']", "")
+	u.logIn("anna", password)
+	newToken("second")
+	must(u.t, u.eval(`void fetch('/session', {method: 'DELETE'})`, nil))
+	u.logIn("ben", password)
+	u.waitUntil(`!document.querySelector('dialog, .job')`)
+	u.discardErrors("401")
+}
+
+func (u *user) testOwnAccount() {
+	const next = "a new password of ben"
+	u.openPage("account")
+	u.openForm("card=Password", "Change the password", "password", password, "secret", next, "again", next)
+	u.click("dialog button", "Save")
+	u.logIn("ben", next)
+
+	u.click("[aria-label='Log out']", "")
+	u.logIn("anna", password)
+	u.openPage("access")
+	u.openForm("account=anna", "Edit", "role", "look")
+	u.confirm()
+	u.awaitElement("dialog [role=alert]", "only admin")
+	u.click("dialog button", "Cancel")
+	u.submitForm("account=ben", "Edit", "role", "operate")
+	u.addUser("cleo", "look")
+
+	u.click("[aria-label='Log out']", "")
+	u.logIn("ben", next)
+	u.openPage("guests/till2/backups")
+	u.awaitElement("[data-card=Backups]", "never backed up")
+	u.openForm("card=Backups", "Back up")
+	u.awaitElement("dialog select[name=place]", "nas")
+	u.confirmWithResult("in nas")
+	u.discardErrors("401", "409")
+}
+
+// testPagesOfEachRole begins as an operator.
+func (u *user) testPagesOfEachRole() {
+	const pages = "guests guests/till2/snapshots guests/till2/backups guests/till2/events " +
+		"hosts hosts/checks backups backups/sites jobs timeline timeline/report account"
+	for _, next := range []string{"cleo", "anna"} {
+		for page := range strings.FieldsSeq(pages) {
+			u.openPage(page)
+			must(u.t, u.eval(nextPaintScript, nil))
+			u.awaitElement("h1", "")
+			u.awaitNoElement("main [role=alert]", "")
+		}
+		u.click("[aria-label='Log out']", "")
+		u.logIn(next, password)
+	}
+	u.discardErrors("401")
+}
