@@ -132,11 +132,14 @@ func (m *Maintainer) checkComplete(ctx context.Context, target records.BackupTar
 	// (f.Residue) is also a normal leftover of a prune by an older vmctl. If other clusters share
 	// the target, this cluster cannot tell the two apart, so it only warns.
 	if f.Residue && len(f.Missing)+len(f.Incomplete) == 0 && len(ownBackups(list)) < len(list) {
-		check.Warnings = append(check.Warnings, describeLosses(f)[0]+". The target is not pruned until this is resolved. "+acceptHint(target.Name))
+		check.Warnings = append(check.Warnings, describeLosses(f)[0]+". The target is not pruned until this is resolved. "+lossHint(target))
 		return nil
 	}
 	if check.Incomplete = !f.IsClean(); check.Incomplete {
 		check.Broken = append(check.Broken, describeLosses(f)...)
+		if target.Lock > 0 {
+			check.Warnings = append(check.Warnings, lossHint(target))
+		}
 		return nil
 	}
 	absent, err := m.newestAbsent(ctx, target)
@@ -209,7 +212,7 @@ func (m *Maintainer) requireComplete(ctx context.Context, target records.BackupT
 		if len(list) > maxListed {
 			list = append(list[:maxListed], fmt.Sprintf("and %d more", len(list)-maxListed))
 		}
-		return api.Errorf(api.Unsafe, "%s", strings.Join(list, "; ")).WithHint("%s", acceptHint(target.Name))
+		return api.Errorf(api.Unsafe, "%s", strings.Join(list, "; ")).WithHint("%s", lossHint(target))
 	}
 	if path, isDirectory := strings.CutPrefix(target.URL, backupconfig.DirectoryScheme); isDirectory {
 		path = filepath.Join(path, "snapshots")

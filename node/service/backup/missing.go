@@ -73,9 +73,15 @@ func (ts *Targets) missingWarnings(ctx context.Context, target records.BackupTar
 		target.Name, len(missing), missing[len(missing)-1])}
 }
 
-func acceptHint(target string) string {
+// lossHint says what to do about missing files. A locked bucket has only hidden them, and accepting the loss would end their locks.
+func lossHint(target records.BackupTarget) string {
+	if target.Lock > 0 {
+		return fmt.Sprintf("The bucket keeps deleted files locked, so the backups can be restored: add it under another name with "+
+			"`vmctl backup target add` and --as-of a time before the loss. Look for an intruder, or a lifecycle rule that expires files. "+
+			"`vmctl backup check %s --accept-loss` gives the files up.", target.Name)
+	}
 	return fmt.Sprintf("If the target is still being copied, wait for the copy to finish. "+
-		"If the files are permanently lost, accept the loss: `vmctl backup check %s --accept-loss`.", target)
+		"If the files are permanently lost, accept the loss: `vmctl backup check %s --accept-loss`.", target.Name)
 }
 
 func absentText(name string, r records.BackupStatus) string {

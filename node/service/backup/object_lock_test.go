@@ -89,6 +89,25 @@ func TestNewHostRestoresFromDestroyedBucket(t *testing.T) {
 	}
 }
 
+// A lifecycle rule hides old files as an intruder does.
+func TestHiddenFilesOfALockedTargetAreNotWrittenOff(t *testing.T) {
+	t.Parallel()
+	_, _, options := newBucket(t)
+	b := newFixture(t)
+	b.addTarget(options, new(lockSeconds))
+	b.backup("cloud", b.snapshot("web", "backup-1", []byte("data")))
+
+	bucket, err := b.Runner.targets.repos.lockedBucket(b.target("cloud"))
+	b.Must(err)
+	b.Must(bucket.List(t.Context(), "snapshots/", func(name string, _ int64) error { return bucket.Remove(t.Context(), name) }))
+	b.expectLockAlarm(0, "--as-of")
+
+	work, err := b.CheckPlace(t.Context(), "cloud", api.BackupCheckOptions{}, ignoreWork)
+	if err != nil || !strings.Contains(strings.Join(work.Check.Warnings, " "), "--as-of") {
+		t.Errorf("check: %+v, %v", work.Check, err)
+	}
+}
+
 func TestLockOutlivesAChangeOfItsTarget(t *testing.T) {
 	t.Parallel()
 	_, _, options := newBucket(t)

@@ -110,8 +110,9 @@ func (ts *Targets) noBackupError(ctx context.Context, name string, o api.BackupR
 	if o.ID != "" || o.Origin != "" {
 		return api.Errorf(api.NotFound, "there is no such backup of %s", name).WithHint("`vmctl backup ls` lists all backups.")
 	}
-	if l, target := ts.findMissing(ctx, o.Place, unreachable, func(l catalogEntry) bool { return l.name == name || l.Guest == name }); target != "" {
-		return api.Errorf(api.NotFound, "%s is missing from target %s", l, target).WithHint("%s", acceptHint(target))
+	l, target := ts.findMissing(ctx, o.Place, unreachable, func(l catalogEntry) bool { return l.name == name || l.Guest == name })
+	if target != nil {
+		return api.Errorf(api.NotFound, "%s is missing from target %s", l, target.Name).WithHint("%s", lossHint(*target))
 	}
 	return api.Errorf(api.NotFound, "there is no backup of %s", name).
 		WithHint("`vmctl backup ls` lists all backups. If the backup is in a target that this node does not know, add the target: `vmctl backup target add`.")
@@ -127,18 +128,18 @@ func (ts *Targets) checkNoNewerMissing(ctx context.Context, found storedBackup, 
 		})
 		return l.Guest == found.VM && newer && (l.originID == found.origin.ID || l.originID == found.provenance.Origin.ID)
 	})
-	if target == "" {
+	if target == nil {
 		return nil
 	}
-	return api.Errorf(api.Conflict, "the newest backup of %s is missing from target %s: %s", found.Spec.Name, target, l).
+	return api.Errorf(api.Conflict, "the newest backup of %s is missing from target %s: %s", found.Spec.Name, target.Name, l).
 		WithHint("If the target is still being copied, wait for the copy to finish. The newest available backup is from %s: select it with --id %s.",
 			localtime.Format(found.Time), found.ID[:min(8, len(found.ID))])
 }
 
 // findMissing searches the targets for a backup that has disappeared and satisfies match. It also
-// returns the target's name, or "" if it finds none. Errors are ignored, because an unreadable
+// returns the target, or nil if it finds none. Errors are ignored, because an unreadable
 // catalog must not prevent a restore.
-func (ts *Targets) findMissing(ctx context.Context, from string, unreachable map[string]error, match func(catalogEntry) bool) (catalogEntry, string) {
+func (ts *Targets) findMissing(ctx context.Context, from string, unreachable map[string]error, match func(catalogEntry) bool) (catalogEntry, *records.BackupTarget) {
 	targets, _ := ts.catalog.targets()
 	for _, p := range targets {
 		if from != "" && from != p.Name || unreachable[p.Name] != nil {
@@ -147,11 +148,11 @@ func (ts *Targets) findMissing(ctx context.Context, from string, unreachable map
 		missing, _ := ts.missingBackups(ctx, p)
 		for _, l := range slices.Backward(missing) {
 			if match(l) {
-				return l, p.Name
+				return l, &p
 			}
 		}
 	}
-	return catalogEntry{}, ""
+	return catalogEntry{}, nil
 }
 
 // checkNoNewerUnreachable fails if a newer backup is known to be in an unreachable target. A user
