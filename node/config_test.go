@@ -35,7 +35,7 @@ func TestConfigFile(t *testing.T) {
 		t.Errorf("an empty file keeps the agent from starting: %v", err)
 	}
 	for text, wantText := range map[string]string{
-		" name: a\nlisten: 127.0.0.1:1\n":     "line 2: did not find expected <document start>; the usual causes are uneven indentation",
+		" name: a\nlisten: 127.0.0.1:1\n":     "line 2: the file continues after the end of the document",
 		"name: a\n---\nlisten: 127.0.0.1:1\n": "second YAML document",
 		"nmae: a\n":                           `unknown field "nmae" of the settings; did you mean "name"?`,
 		"timeout: 3\n":                        "`fence: {timeout: ...}`",

@@ -57,7 +57,7 @@ func TestDecode(t *testing.T) {
 // reported.
 func TestDecodeRejects(t *testing.T) {
 	for file, want := range map[string]string{
-		" name: a\ncount: 2\n":            "line 2: did not find expected <document start>; the usual causes are uneven indentation",
+		" name: a\ncount: 2\n":            "line 2: the file continues after the end of the document",
 		"name: a\n...\ncount: 2\n":        "line 3: a second YAML document",
 		"name: a\n---\ncount: 2\n":        "line 3: a second YAML document",
 		"name: [\n":                       "line 2: did not find expected node content",

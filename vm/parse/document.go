@@ -158,7 +158,7 @@ func yamlTrees(source []byte) iter.Seq2[*yaml.Node, error] {
 		case err != nil:
 			yield(nil, syntaxError(err))
 		case !errors.Is(decoder.Decode(new(yaml.Node)), io.EOF):
-			yield(nil, Problems{"the file continues after the end of the document: indent top-level keys equally, and put `---` between documents"})
+			yield(nil, Problems{trailingText})
 		default:
 			yield(document.Content[0], nil)
 		}
@@ -177,6 +177,8 @@ func checkUTF8(source []byte) error {
 	return nil
 }
 
+const trailingText = "the file continues after the end of the document: indent top-level keys equally, and put `---` between documents"
+
 // syntaxError returns the parser's message. The scanner may give up lines after the beginning of the faulty key or text.
 func syntaxError(err error) Problems {
 	fault, ok := errors.AsType[*yaml.LoadError](err)
@@ -185,6 +187,9 @@ func syntaxError(err error) Problems {
 	}
 
 	place := fmt.Sprintf("line %d", fault.Mark.Line)
+	if fault.Stage == yaml.ParserStage && fault.ContextMsg == "" { // the parser is inside no value
+		return Problems{place + ": " + trailingText}
+	}
 	if begin := fault.ContextMark.Line; fault.Stage == yaml.ScannerStage && begin > 0 && begin < fault.Mark.Line {
 		place = fmt.Sprintf("line %d or below", begin)
 	}

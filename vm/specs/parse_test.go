@@ -84,7 +84,7 @@ func TestParseSpecRefuses(t *testing.T) {
 		"in two parts":         {"name: a\nattempts: 3\n", "write `recovery: {attempts: ...}` or `restart: {attempts: ...}`"},
 		"no time":              {"name: a\nprotection: {interval_seconds: soon}\n", `line 2: interval_seconds: "soon" is not a time`},
 		"no switch":            {"name: a\nautostart: maybe\n", `line 2: autostart: "maybe" is not true or false`},
-		"a blank before it":    {" name: a\ncpus: 2\n", "line 2: did not find expected <document start>; the usual causes are uneven indentation"},
+		"a blank before it":    {" name: a\ncpus: 2\n", "line 2: the file continues after the end of the document"},
 		"unknown recovery":     {"name: a\nrecovery: {befor: [x]}\n", `line 2: unknown field "befor" of recovery`},
 		"bad size":             {"name: a\nmemory: 512MB\n", "line 2: size \"512MB\": unit MB is ambiguous"},
 		"size of a list":       {"name: a\nmemory: [1]\n", "line 2: a size such as 512M is expected"},
