@@ -151,11 +151,27 @@ func compile(ctx context.Context, o BuildOptions, program, mainPackage string, e
 	return nil
 }
 
+// backdate makes the packages reproducible, because nfpm copies the times of the files in a tree.
+func backdate(dir string, date time.Time) error {
+	return filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		return os.Chtimes(path, date, date)
+	})
+}
+
 func runPackager(ctx context.Context, o BuildOptions, stage string, date time.Time, p BuildResult, config string, env ...string) error {
 	program, err := ensureNfpm(ctx, o.ModuleRoot, o.Log)
 	if err != nil {
 		return err
 	}
+
+	err = backdate(stage, date)
+	if err != nil {
+		return fmt.Errorf("set the time of the staged files: %w", err)
+	}
+
 	for packager, file := range map[string]string{"deb": p.Deb, "rpm": p.RPM} {
 		fmt.Fprintln(o.Log, "packing", filepath.Base(file))
 		absolute, err := filepath.Abs(file)
