@@ -48,6 +48,12 @@ func (u *user) testDefaultsOfANewGuest() {
 	u.finishForm()
 	u.awaitElement(".code pre", "--disk image=large.qcow2")
 
+	u.click("button", "Upload an image")
+	u.fillForm("file", image)
+	u.confirm()
+	u.awaitErrorAt("file", "already exists")
+	u.click("dialog button", "Cancel")
+
 	u.fill("name", "web")
 	for _, bad := range [][3]string{{"memory", "lots", "unknown unit"}, {"size", "1G", "cannot shrink"}} {
 		u.fill(bad[0], bad[1])

@@ -134,7 +134,6 @@ func (ts *Targets) Backups(ctx context.Context, guestName string) (out api.Backu
 	}
 	var warnings []string
 	for _, p := range targets {
-		out.Places = append(out.Places, p.Name)
 		if unreachable[p.Name] == nil {
 			warnings = append(warnings, ts.missingWarnings(ctx, p)...)
 		}
@@ -160,6 +159,9 @@ func (ts *Targets) Backups(ctx context.Context, guestName string) (out api.Backu
 		return cmp.Or(cmp.Compare(names[x.VM], names[y.VM]), cmp.Compare(x.VM, y.VM))
 	})
 	out = api.BackupList{Backups: []api.Backup{}, Away: map[string]string{}, Warnings: warnings}
+	for _, p := range targets {
+		out.Places = append(out.Places, p.Name)
+	}
 	for _, t := range list {
 		view := t.view()
 		view.VM = names[t.VM]

@@ -131,6 +131,16 @@ func TestAddingReplacesNothing(t *testing.T) {
 	b.Must(err)
 }
 
+// Only an admin may list the targets, but an operator must choose one.
+func TestListOfBackupsNamesTheTargets(t *testing.T) {
+	b := newFixture(t)
+	b.addDirectoryTarget("nas")
+	list, err := b.Targets.Backups(t.Context(), "")
+	if err != nil || strings.Join(list.Places, " ") != "nas" {
+		t.Errorf("the targets are %q: %v", list.Places, err)
+	}
+}
+
 func TestSurprisingSchedulesAreExplained(t *testing.T) {
 	b := newFixture(t)
 	b.addDirectoryTarget("nas")

@@ -231,6 +231,7 @@ export const t = {
   evenIfAbsent: 'Accept a device that is not plugged in', usedBy: guest => `used by ${guest}`,
   imagesOn: node => `Images on ${node}`, noImages: 'No images yet.', imageOn: node => `An uploaded image, or an absolute path on ${node}.`,
   removeImageText: 'Guests have their own copies, and are not affected.',
+  replaceImage: 'Replace an image of the same name', existsOn: (name, node) => `${name} already exists on ${node}.`,
   file: 'File', upload: 'Upload', uploadImage: 'Upload an image', uploadTo: node => `Upload to ${node}`,
   uploadText: 'An ISO image, a disk image, an OVA or an export file. Keep this page open meanwhile.',
   importVerb: 'Import', importGuest: 'Import a guest', importOn: node => `Import a guest on ${node}`,

@@ -16,9 +16,12 @@ import { stored, targets as targetWords } from '../words/results.js';
 export const ofTarget = (name, ...more) => ['/v1/backup/places', encodeURIComponent(name), ...more].join('/');
 const ofBackups = (uuid, action) => `/v1/backup/backups/${encodeURIComponent(uuid)}/${encodeURIComponent(action)}`;
 
-// The names are unknown while a target that hangs delays their list. The user then types one.
-const TargetField = ({ names, chosen }) => html`<${Field} label=${t.target} name="place" data-flag="to" defaultValue=${chosen ?? ''}
-  ...${names ? { options: choices(names), required: true } : { hint: t.targetHint }} />`;
+// TargetField fetches the names if the page lacked them. While a target that hangs delays that, the user can type one.
+function TargetField({ names: known, chosen }) {
+  const fetched = useList(!known && '/v1/backup/backups', 0).value?.places, names = known ?? fetched;
+  return html`<${Field} label=${t.target} name="place" data-flag="to" defaultValue=${chosen ?? ''}
+    ...${names ? { options: choices(names), required: true } : { hint: t.targetHint }} />`;
+}
 
 const captureFields = plan => html`<${Check} label=${t.withMemory} name="memory" defaultChecked=${!plan?.no_memory} />
   <${Check} label=${t.quiesce} name="quiesce" defaultChecked=${plan?.quiesce !== false} />`;

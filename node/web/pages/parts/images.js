@@ -29,9 +29,13 @@ export async function fetched(url, tell, signal, node) {
 // onUploaded gets the new image.
 export const uploadImage = (node, onUploaded) => operate({
   title: t.uploadTo(node), text: t.uploadText, verb: t.upload, cancellable: true,
-  fields: html`<${Field} label=${t.file} name="file" type="file" required />`,
+  fields: html`<${Field} label=${t.file} name="file" type="file" required /><${Check} label=${t.replaceImage} name="replace" />`,
   command: ({ file }) => commandLine('image upload', [file?.name || 'FILE'], { node }),
-  work: async ({ file }, tell, signal) => {
+  work: async ({ file, replace }, tell, signal) => {
+    const images = replace ? [] : await call('GET', '/v1/images', undefined, signal, { node });
+    if (images.some(image => image.url.startsWith('upload:') && image.name === file.name.replaceAll(',', '_'))) {
+      throw Object.assign(new Error(t.existsOn(file.name, node)), { field: 'file' });
+    }
     const image = await upload(file, node, signal, sent => tell({ progress: sent / file.size, text: t.partOf(bytes(sent), bytes(file.size)) }));
     onUploaded?.(image);
   },
