@@ -82,7 +82,7 @@ var operations = []operation{
 	{name: "disk-remove", prepare: []step{addDisk}, request: removeDisk, changes: sets("/data", "")},
 	{name: "disk-remove-stopped", prepare: []step{addDisk, kill}, request: removeDisk, changes: sets("/data", "")},
 	{name: "disk-detach", content: alwaysKept, prepare: []step{addImage}, request: detachDisk, changes: sets("/data", "")},
-	{name: "restore", prepare: []step{snapshot, addDisk}, request: restore, changes: func(c *call) facts {
+	{name: "restore", content: alwaysKept, prepare: []step{snapshot, addImage}, request: restore, changes: func(c *call) facts {
 		return facts{c.id + "/restored": yes, c.id + "/data": ""}
 	}},
 	{name: "instant-restore", copies: true, prepare: []step{backUp}, request: restoreInstantly, changes: createsCopy(yes)},
