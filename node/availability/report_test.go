@@ -71,6 +71,12 @@ func TestTimeline(t *testing.T) {
 		"a failover": {
 			onA(4).watch("b", "1", 0, 12).takesOver(6, CauseFailure).sees(6, 2, Starting).sees(8, 2, Unprotected), "####dddduuuu",
 		},
+		"its host dies just after a change": {
+			onA(4).sees(4, 1, Unprotected).watch("b", "1", 0, 12).takesOver(7, CauseFailure).sees(8, 2, Unprotected), "####uddduuuu",
+		},
+		"only that change has arrived": {
+			onA(3).sees(4, 1, Unprotected).watch("b", "1", 0, 12).takesOver(7, CauseFailure).sees(8, 2, Unprotected), "####uddduuuu",
+		},
 		"its owner has outlived its watch": {
 			onA(2).watch("b", "1", 0, 12).takesOver(9, CauseFailure).lastHeard(7).sees(9, 2, Unprotected), "##?????dduuu",
 		},

@@ -78,6 +78,9 @@ func (w watches) spansOf(changes []Change) (spans []span) {
 		}
 
 		s := span{interval: interval{change.Time, watch.Until}, state: change.State, epoch: change.Epoch, watch: watch}
+		if change.Time <= watch.Until+1 { // the state of a watch's last look lasts for its second
+			s.until = max(s.until, change.Time+1)
+		}
 		if i+1 < len(changes) && changes[i+1].Watch == change.Watch {
 			next := changes[i+1]
 			s.until, s.next = next.Time, next.State
