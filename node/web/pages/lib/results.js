@@ -70,10 +70,12 @@ export const trialOutcome = ({ trial }) => ({ text: results.works(moment(trial.m
  * restoreEffect says beforehand what a restore does to an existing guest.
  * @param {{ run: boolean, template?: boolean }} guest
  * @param {boolean} withMemory
+ * @param {boolean} [starts] Whether the user has asked to start a stopped guest.
  */
-export function restoreEffect(guest, withMemory) {
+export function restoreEffect(guest, withMemory, starts) {
   if (withMemory && !guest.template) return stored.resumes;
-  return guest.run ? stored.reboots : stored.staysStopped;
+  if (guest.run) return stored.reboots;
+  return starts && !guest.template ? stored.boots : stored.staysStopped;
 }
 
 /**

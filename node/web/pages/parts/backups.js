@@ -45,6 +45,15 @@ function planInForce(targets, { place, vm }) {
   return plans.find(one => one.vm === vm) ?? plans.find(one => !one.vm);
 }
 
+const settingsOf = plan => JSON.stringify(plan && [plan.vm, plan.schedule, plan.keep, plan.no_memory, plan.quiesce]);
+
+// expectSamePlan refuses a form that was filled from an outdated plan, whose retention could delete backups.
+async function expectSamePlan(targets, values, isNew) {
+  const now = planInForce(await call('GET', '/v1/backup/places'), values);
+  if (isNew && now?.vm === values.vm) return; // the agent refuses a second plan, and says why
+  if (settingsOf(now) !== settingsOf(planInForce(targets, values))) throw new Error(t.changedMeanwhile(targetWords.theSchedule));
+}
+
 // The API replaces a plan whole, so the fields that the user has not touched follow the plan of the chosen guest.
 function ScheduleFields({ targets, guestNames }) {
   const [chosen, setChosen] = useState({ place: targets[0].name, vm: guestNames[0] });
@@ -62,7 +71,7 @@ function ScheduleFields({ targets, guestNames }) {
 }
 
 // schedule adds or edits the schedule of one of the guests. The guest without a name stands for all others.
-function schedule(targets, guests, isNew) {
+export function schedule(targets, guests, isNew) {
   const keep = (values, prefix) => withoutEmpty(Object.fromEntries(periods.map(period => [prefix + period, Number(values[period])])));
   // The command keeps what it does not name, so it must name what the form clears.
   const cleared = values => {
@@ -78,10 +87,13 @@ function schedule(targets, guests, isNew) {
     command: values => commandLine('backup run', values.vm ? [values.vm] : [], {
       ...captureFlags(values), schedule: values.schedule, ...keep(values, 'keep-'), ...cleared(values),
     }),
-    work: async values => planOutcome(await call('PUT', ofTarget(values.place, 'plan'), {
-      vm: guests.find(guest => guest.name === values.vm).uuid, schedule: values.schedule, keep: keep(values, ''), if_absent: isNew,
-      ...captureOptions(values, planInForce(targets, values)),
-    })),
+    work: async values => {
+      await expectSamePlan(targets, values, isNew);
+      return planOutcome(await call('PUT', ofTarget(values.place, 'plan'), {
+        vm: guests.find(guest => guest.name === values.vm).uuid, schedule: values.schedule, keep: keep(values, ''), if_absent: isNew,
+        ...captureOptions(values, planInForce(targets, values)),
+      }));
+    },
   });
 }
 
@@ -122,17 +134,20 @@ export function Schedules({ targets, guests }) {
 }
 
 // restore reverts a guest, or recreates it if it is absent.
-function restore(name, { uuid, id, place, time, memory }, guest) {
+export function restore(name, { uuid, id, place, time, memory }, guest) {
   const exists = Boolean(guest);
   const optionsOf = ({ keep, boot, start, instant, loss }) => ({
     discard_current: exists && !keep, no_memory: Boolean(boot), start: Boolean(start), instant: Boolean(instant), accept_loss: Boolean(loss),
   });
   operate({
     title: t.restoreNamed(name), verb: t.restore, danger: exists, guest, forcible: true,
-    text: exists ? `${t.restoreBackupText(moment(time))} ${restoreEffect(guest, memory)}` : t.recreateText(moment(time)),
+    text: ({ as, boot, start }) => {
+      if (as) return stored.asNewGuest(moment(time));
+      return exists ? `${t.restoreBackupText(moment(time))} ${restoreEffect(guest, memory && !boot, start)}` : t.recreateText(moment(time));
+    },
     fields: html`<${Field} label=${t.restoreAs} hint=${t.restoreAsHint} name="as" />
       ${exists && html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />`}
-      ${memory && html`<${Check} label=${t.bootInstead} hint=${exists && restoreEffect(guest, false)} name="boot" data-flag="no-memory" />`}
+      ${memory && html`<${Check} label=${t.bootInstead} name="boot" data-flag="no-memory" />`}
       <${Check} label=${t.startAfter} name="start" />
       <${Check} label=${exists ? instantWords.optionAsNew : instantWords.option} name="instant" />
       <${Check} label=${stored.acceptLoss} name="loss" data-flag="accept-loss" />`,

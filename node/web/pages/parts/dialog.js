@@ -12,12 +12,19 @@ const question = shared(null);
 // null if the user cancels. Without verb, the dialog has only a Close button. command(values) returns the equivalent
 // command line. With attempt(values, isOpen), the dialog closes only once that has succeeded, and shows its error.
 // A form that is forcible gains the field force when a refusal advises that. earlier has the { values, error } of a failed attempt.
+// text may be a function of the values.
 export const ask = what => new Promise(answer => question.set({ ...what, answer }));
 
 function Question({ asked }) {
   const dialog = useRef(), form = useRef(), defaults = useRef();
   const [command, setCommand] = useState(), [attempt, setAttempt] = useState({}), [offersForce, setOffersForce] = useState(false);
-  const showCommand = () => setCommand(asked.command?.(valuesOf(form.current)));
+  const textFor = values => (typeof asked.text === 'function' ? asked.text(values) : asked.text);
+  const [text, setText] = useState(textFor({}));
+  const followFields = () => {
+    const values = valuesOf(form.current);
+    setText(textFor(values));
+    setCommand(asked.command?.(values));
+  };
   const showRefusal = error => {
     if (!form.current) return;
     if (asked.forcible && advisesForce(error)) setOffersForce(true);
@@ -30,7 +37,7 @@ function Question({ asked }) {
       refill(form.current, asked.earlier.values);
       showRefusal(asked.earlier.error);
     }
-    showCommand();
+    followFields();
   }, []);
   const end = values => {
     dialog.current?.close();
@@ -43,9 +50,9 @@ function Question({ asked }) {
     return asked.attempt(values, () => question.get() === asked).then(() => end(values), showRefusal);
   };
   return html`<dialog ref=${dialog} aria-labelledby="question" onCancel=${() => end(null)}>
-    <form class="stack" ref=${form} data-forcible=${asked.forcible} onInput=${showCommand} onSubmit=${submitted(submit)}>
+    <form class="stack" ref=${form} data-forcible=${asked.forcible} onInput=${followFields} onSubmit=${submitted(submit)}>
       <h2 id="question">${asked.title}</h2>
-      ${asked.text && html`<p class="quiet">${asked.text}</p>`}
+      ${text && html`<p class="quiet">${text}</p>`}
       <${Refused.Provider} value=${attempt.error}><${Boundary}>${asked.fields}<//><//>
       ${offersForce && html`<${Check} label=${t.skipCheck} name="force" />`}
       ${command && html`<div class="stack tight"><small>${t.sameAsCommand}</small><${Code} text=${command} /></div>`}

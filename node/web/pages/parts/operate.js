@@ -22,7 +22,7 @@ async function expectUnchanged(guest) {
 /**
  * @import { Tell, Values } from '../lib/types.js'
  * @param {{
- *   title: string, text?: string, verb?: string, fields?: unknown, danger?: boolean, forcible?: boolean, guest?: object,
+ *   title: string, text?: string | ((values: Values) => string), verb?: string, fields?: unknown, danger?: boolean, forcible?: boolean, guest?: object,
  *   cancellable?: boolean, job?: object, earlier?: { values: Values, error: unknown },
  *   command: (values: Values) => string, work: (values: Values, tell: Tell, signal: AbortSignal, force: boolean) => Promise<unknown>,
  * }} form

@@ -13,8 +13,14 @@ import { showSecret } from '../parts/secret.js';
 import { t } from '../words.js';
 import { account as accountWords } from '../words/account.js';
 
+// expectUnchanged refuses an edit that would recreate a removed user, or leave another role than the form shows.
+async function expectUnchanged(was) {
+  const now = (await call('GET', '/v1/accounts')).find(one => one.user && one.name === was.name);
+  if (now?.role !== was.role) throw new Error(t.changedMeanwhile(was.name));
+}
+
 // set creates a user or a token, or edits the existing user was.
-function set(user, was) {
+export function set(user, was) {
   const roles = Object.fromEntries(Object.keys(t.roles).map(role => [role, t.roleNames[role]]));
   const keepsPassword = secret => Boolean(was && !secret);
   operate({
@@ -29,6 +35,7 @@ function set(user, was) {
       role: role !== was?.role && t.roleNames[role], expire: days && `${days}d`, 'keep-password': keepsPassword(secret),
     }),
     work: async ({ name = was.name, secret, role, days }) => {
+      if (was) await expectUnchanged(was);
       const made = await call('POST', '/v1/accounts', {
         name, user, secret, keep_password: keepsPassword(secret), if_absent: !was,
         role: role === was?.role ? undefined : role, // so that the form does not undo another person's edit

@@ -29,8 +29,8 @@ async function fieldAtFault(form, node) {
   return undefined;
 }
 
-// create returns the error that prevented the guest's creation, if any, for display in the form.
-async function create(typed) {
+// create returns the error that prevented the guest's creation, if any, for display in the form. Once that is gone, the job shows it.
+export async function create(typed, isOpen) {
   const form = { ...typed };
   let made, refusal, node = form.host;
   await run({ title: t.createNamed(form.name), cancellable: true }, async (tell, signal) => {
@@ -43,6 +43,7 @@ async function create(typed) {
     } catch (error) {
       refusal = signal.aborted ? new Error(t.cancelled) : error;
       if (refusal.code === 'usage') refusal.field ??= await fieldAtFault(form, node);
+      if (!isOpen()) throw refusal;
       tell({ hidden: true });
       return undefined;
     }
@@ -78,7 +79,7 @@ export function Create({ pair, may }) {
   const submit = async event => {
     event.preventDefault();
     setAttempt({ busy: true, offersForce: attempt.offersForce });
-    const error = await create(form);
+    const error = await create(form, () => event.target.isConnected);
     setAttempt({ error: error && refusalIn(event.target, error, valuesOf(event.target)), offersForce: form.force || (error && advisesForce(error)) });
   };
   return html`<div class="row">

@@ -53,6 +53,7 @@ export const targets = {
   acceptLoss: 'Accept loss: give up missing backups, so that the target can be pruned again',
   nextRun: (/** @type {string} */ time) => `next on ${time}`,
   ofRemoved: (/** @type {string} */ name) => `${name} (removed)`,
+  theSchedule: 'the schedule',
   keepHint: 'With no count, all backups are kept. -1 keeps all of a period.',
   quiesced: 'file systems frozen',
   notQuiesced: 'file systems never frozen',
@@ -72,5 +73,7 @@ export const stored = {
 
   resumes: 'It loses its present state, and resumes from the stored memory.',
   reboots: 'It is powered off without a shutdown, and boots from the stored disks.',
+  boots: 'It boots from the stored disks.',
+  asNewGuest: (/** @type {string} */ time) => `A new guest is created from the backup of ${time}.`,
   staysStopped: 'It stays stopped until you start it.',
 };
