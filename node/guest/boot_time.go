@@ -8,7 +8,7 @@ import (
 )
 
 // minResetInterval limits the writes that a guest can cause by rebooting.
-const minResetInterval = 10 * time.Second
+const minResetInterval = time.Minute
 
 // noteBoot begins the guest's uptime. It only logs a failure, which must not keep a guest down.
 func noteBoot(g *state.Guest) {
@@ -16,11 +16,5 @@ func noteBoot(g *state.Guest) {
 	err := g.UpdateRecordInBatch(func(r *records.Guest) { r.BootedAt = now })
 	if err != nil {
 		g.Log.Warn("cannot store the time of the guest's boot", "error", err)
-	}
-}
-
-func noteReset(g *state.Guest) {
-	if time.Since(g.State().Record().BootedAt).Abs() >= minResetInterval {
-		noteBoot(g)
 	}
 }

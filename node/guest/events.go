@@ -30,6 +30,7 @@ func (sv *supervisor) watchEvents(ctx context.Context, m *state.Machine) {
 			sv.exits.handlePanic(ctx, m)
 		}
 	}
+	var resetNotedAt time.Time // not the stored time, which a failed write leaves as it was
 	for {
 		var event vm.Event
 		var open bool
@@ -54,7 +55,10 @@ func (sv *supervisor) watchEvents(ctx context.Context, m *state.Machine) {
 			sv.wakeIfSuspended(ctx, m, event.State)
 		case vm.EventReset:
 			g.Layout.MarkBootInSerialLog()
-			noteReset(g)
+			if time.Since(resetNotedAt) >= minResetInterval {
+				resetNotedAt = time.Now()
+				noteBoot(g)
+			}
 			sv.journal.RecordThrottled(events.Info, "guest-reset", g.Name(), g.Name()+" reboots")
 		case vm.EventShutdown:
 			sv.primary.InvalidateCheckpoints(ctx, "the guest shut itself down")

@@ -244,7 +244,6 @@ func (sta *Starter) boot(ctx context.Context) (*state.Machine, error) {
 	if err := clearPaused(g); err != nil {
 		return nil, err
 	}
-	noteBoot(g)
 	m, err := sta.runner.Boot(ctx, g, epoch, vm.StartOptions{UseReplicaDisks: st.LocalState().Replica, Paused: isHeld})
 	if err != nil {
 		sta.images.SuspectImages()
@@ -257,6 +256,7 @@ func (sta *Starter) boot(ctx context.Context) (*state.Machine, error) {
 	} else if err := m.AnnounceSelf(ctx); err != nil {
 		g.Log.Info("cannot announce the guest's location to the network", "error", err)
 	}
+	noteBoot(g) // last, so that neither a failed start writes the record nor the guest waits for the flush
 	sta.journal.Record(events.Info, "guest-started", name, fmt.Sprintf("%s started on this node, epoch %d", name, epoch))
 	return m, nil
 }
