@@ -42,7 +42,7 @@ type account struct {
 	TOTPSeed       string   `msgpack:",omitempty"` // empty without a second factor
 	TOTPFirstStep  int64    `msgpack:",omitempty"` // time step of the code that confirmed the seed, which is thereby spent
 	RecoveryHashes []string `msgpack:",omitempty"`
-	FactorChanges  int      `msgpack:",omitempty"`
+	FactorChanges  int      `msgpack:",omitempty"` // also counts new roles and renewals, so that no basis comes back
 }
 
 func (a account) passwordHash() string { return strings.TrimPrefix(a.Hash, secondFactorMark) }
@@ -168,6 +168,9 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 		return api.Account{}, errLastAdmin("change", a.Name)
 	}
 
+	if exists && (stored.Role != previous.Role || !previous.isValid()) {
+		stored.FactorChanges++
+	}
 	if a.ChangeTOTP != nil {
 		if a.Recovery, err = k.changeSecondFactor(&stored, a.Name, *a.ChangeTOTP); err != nil {
 			return api.Account{}, err

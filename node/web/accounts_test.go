@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/http/httptest"
 	"net/netip"
 	"path/filepath"
 	"testing"
@@ -160,5 +161,47 @@ func TestPageOfAnotherUserIsRefused(t *testing.T) {
 	} {
 		header.Set(userHeader, page)
 		s.want(status, "GET /v1/status", "", header)
+	}
+}
+
+func TestEndedSessionsStayEnded(t *testing.T) {
+	past, future := &api.Time{Time: time.Now().Add(-time.Hour)}, &api.Time{Time: time.Now().Add(time.Hour)}
+	for name, changes := range map[string][]api.Account{
+		"demoted and promoted": {{Role: api.Look}, {Role: api.Administer}},
+		"expired and extended": {{Expires: past}, {Expires: future}},
+	} {
+		s := newServer(t, t.TempDir())
+		_, err := s.SetAccount(api.Account{Name: "anna", User: true, Role: api.Administer, Secret: ownPassword})
+		must(t, err)
+		session, err := s.LogIn(t.Context(), netip.IPv6Loopback(), "anna", ownPassword, "")
+		must(t, err)
+
+		for _, change := range changes {
+			change.Name, change.User, change.KeepPassword = "anna", true, true
+			_, err = s.SetAccount(change)
+			must(t, err)
+		}
+		if _, valid := s.Authenticate(session); valid {
+			t.Errorf("%s: the old session is valid again", name)
+		}
+	}
+}
+
+func TestResetDuringLoginVoidsTheConfirmation(t *testing.T) {
+	s := newServer(t, t.TempDir())
+	setPassword := func(password string) {
+		_, err := s.SetAccount(api.Account{Name: "anna", User: true, Secret: password})
+		must(t, err)
+	}
+	setPassword(ownPassword)
+	s.Authenticator.record = func(kind, _ string) {
+		if kind == "login" { // the old password has just been checked
+			setPassword("the admin's choice")
+		}
+	}
+
+	err := s.confirmLogin(httptest.NewRequest(http.MethodPost, "/", nil), "anna", ownPassword, "")
+	if !errors.Is(err, ErrBadCredentials) {
+		t.Errorf("the replaced password gives %v", err)
 	}
 }

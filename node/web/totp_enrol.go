@@ -125,7 +125,9 @@ func (s *Server) confirmLogin(r *http.Request, name, password, code string) erro
 	}
 	defer s.EndSession(proof)
 
-	if _, found := s.localUser(proof); !found {
+	_, found := s.localUser(proof)
+	_, valid := s.Authenticate(proof) // an admin may have changed the account while the password was hashed
+	if !found || !valid {
 		return ErrBadCredentials
 	}
 	return nil
