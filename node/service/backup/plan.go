@@ -173,7 +173,8 @@ func (ts *Targets) removePlan(ctx context.Context, target records.BackupTarget, 
 	}
 
 	request.Warning = ""
-	if common != nil && name != "" && !request.WasOff {
+	guestExists := ts.Guests.Get(request.VM) != nil // no schedule prunes the backups of a removed guest
+	if common != nil && guestExists && !request.WasOff {
 		request.Warning = fmt.Sprintf("the schedule for all guests now applies to %s, also to its existing backups: %s; retention: %s",
 			ts.Guests.NameOf(ha.GuestID(name)), common.Schedule, backupconfig.RetentionText(common.Keep))
 	}

@@ -161,6 +161,21 @@ func TestSurprisingSchedulesAreExplained(t *testing.T) {
 	}
 }
 
+// No schedule prunes the backups of a removed guest.
+func TestCommonScheduleIsNotAnnouncedForRemovedGuest(t *testing.T) {
+	b := newFixture(t)
+	b.addDirectoryTarget("nas")
+	_, err := b.PlanBackups(t.Context(), "nas", api.BackupPlan{Schedule: "daily"})
+	b.Must(err)
+	plan := records.BackupPlan{VM: "web-uuid", VMName: "web"}
+	b.Must(b.catalog.update(records.BackupPlanKey("nas", plan.VM), func(r *records.BackupCatalogEntry) error { r.Plan = &plan; return nil }))
+
+	got, err := b.PlanBackups(t.Context(), "nas", api.BackupPlan{VM: "web", Off: true})
+	if err != nil || got.Warning != "" {
+		t.Errorf("got the warning %q: %v", got.Warning, err)
+	}
+}
+
 func TestRemoveScheduleOfRemovedGuest(t *testing.T) {
 	b := newFixture(t)
 	b.addDirectoryTarget("nas")
