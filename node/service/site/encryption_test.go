@@ -3,6 +3,7 @@ package site_test
 import (
 	"bytes"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -205,5 +206,30 @@ func TestExistingUnencryptedReplicaStays(t *testing.T) {
 		clitest.MustRun(s.A, "vmctl vm set db --allow-unencrypted")
 		settle()
 		wantProtected(s)
+	})
+}
+
+func TestSnapshotsStayOnEncryptedHosts(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		encrypt(s.A, s.B)
+		createWithData(s, specs.ProtectRestart)
+		clitest.MustRun(s.A, "vmctl snapshot create db first")
+		wantSnapshot := func(want bool) {
+			t.Helper()
+			time.Sleep(2 * time.Minute)
+			records, _ := filepath.Glob(filepath.Join(s.B.StateDir, "snapshots", "snapshots", "*"))
+			if (len(records) > 0) != want {
+				t.Fatalf("b has the snapshots %q; want any: %v", records, want)
+			}
+		}
+		wantSnapshot(true)
+
+		s.B.SetEncrypted()
+		removeDead(s, s.B, s.A)
+		join(s.B, s.A)
+		wantSnapshot(false)
+
+		clitest.MustRun(s.A, "vmctl vm set db --allow-unencrypted")
+		wantSnapshot(true)
 	})
 }

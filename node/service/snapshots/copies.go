@@ -123,7 +123,11 @@ func (s *Stores) syncToNode(ctx context.Context, name string, local []storedSnap
 // it to each new owner, because the node that it has left may be retired.
 func (s *Stores) copyHolder(k storedSnapshot) string {
 	if s.needsCopy(k) {
-		return s.Peers.PartnerOf(k.VM)
+		partner := s.Peers.PartnerOf(k.VM)
+		if s.awaitsEncryptedReplica(k.VM, partner) {
+			return ""
+		}
+		return partner
 	}
 
 	g := s.Guests.Get(k.VM)
@@ -132,6 +136,19 @@ func (s *Stores) copyHolder(k storedSnapshot) string {
 		return ""
 	}
 	return g.OwnerName()
+}
+
+// awaitsEncryptedReplica reports whether a guest's data must stay on encrypted storage, and its partner has not been admitted to
+// hold a replica. A snapshot has the same data.
+func (s *Stores) awaitsEncryptedReplica(guestID, partner string) bool {
+	g := s.Guests.Get(guestID)
+	_, hasReplica := s.Peers.Info(partner).ReplicaPools[guestID]
+	if g == nil || hasReplica || g.Spec().Protection.AllowUnencrypted || g.OwnerName() == partner {
+		return false
+	}
+
+	encrypted, err := records.DisksEncryptedOn(s.db, guestID, func(string) bool { return true })
+	return err != nil || len(encrypted) > 0
 }
 
 // needsCopy reports whether the guest's partner should have a copy of a local snapshot.

@@ -58,7 +58,7 @@ func (r *Restorer) takeForRestore(ctx context.Context, j *revertJob, options api
 	}
 
 	partner := r.Peers.PartnerOf(g.ID)
-	hasReplica := partner != "" && g.Spec().Protection.Level != specs.ProtectNone
+	hasReplica := partner != "" && g.Spec().Protection.Level != specs.ProtectNone && !r.snapshots.awaitsEncryptedReplica(g.ID, partner)
 	if len(j.leaving) == 0 || !hasReplica || j.options.Force {
 		return snap, warnings, nil
 	}
