@@ -78,7 +78,7 @@ func (c *LeaseCore) updateAlarms() {
 		c.updateNotTakenOverAlarm(g)
 		stuck := r.Promised != 0 && g.cand.claimID != 0 && !c.isReachable(r.Arbiter)
 		c.setAlarm(AlarmFailoverClaimUnanswered, r.Guest, stuck,
-			"a failover has begun, but the third vote does not answer; the guest cannot run until it does")
+			"a failover has begun, but the witness does not answer; the guest cannot run until it does")
 	}
 	c.setAlarmLazy(AlarmTiebreakerPending, "", modePending, c.modePendingText)
 	if c.cluster.Mode != ModeFence || c.isReachable(peer) {
@@ -102,7 +102,7 @@ func (c *LeaseCore) unprotectedText() string {
 }
 
 func (c *LeaseCore) leaseExpiringText() string {
-	return fmt.Sprintf("the lease expires soon, because neither %s nor the third vote renews it", cmp.Or(c.peer(), "the partner"))
+	return fmt.Sprintf("the lease expires soon, because neither %s nor the witness renews it", cmp.Or(c.peer(), "the partner"))
 }
 
 func (c *LeaseCore) leaseExpiredText(g *guest) string {
@@ -114,7 +114,7 @@ func (c *LeaseCore) notTakenOverText(g *guest) string {
 		return fmt.Sprintf("%s is unreachable, but its guest is not taken over: %s", g.rec.Owner, reason())
 	}
 	if g.cand.isRefusedForGood {
-		return fmt.Sprintf("%s is unreachable, but its guest is not taken over: the third vote does not agree", g.rec.Owner)
+		return fmt.Sprintf("%s is unreachable, but its guest is not taken over: the witness does not agree", g.rec.Owner)
 	}
 	return fmt.Sprintf("%s is unreachable, but its guest is not taken over yet", g.rec.Owner)
 }

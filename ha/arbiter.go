@@ -126,7 +126,7 @@ func (c *LeaseCore) clusterRefusal(n ClusterConfig) string {
 		case r.Owner != c.self:
 			return fmt.Sprintf("%s still owns guest %s: move or remove it first", r.Owner, r.Guest)
 		case r.Bound != "" || r.Arbiter != "" || r.Promised != 0 || c.guests[i].hold.arm != 0:
-			return fmt.Sprintf("the peer may take guest %s over: set the mode none first", r.Guest)
+			return fmt.Sprintf("the partner may take guest %s over: set the mode none first", r.Guest)
 		}
 	}
 	return ""

@@ -33,7 +33,7 @@ func (c *LeaseCore) stepStandby(g *guest) {
 // one FailoverPreVote per heartbeat interval.
 func (c *LeaseCore) askWitness(g *guest) {
 	if g.cand.hasRequest() && c.now > g.cand.promoteDeadline {
-		c.finishPromote(g, CodeUnreachable, fmt.Sprintf("the third vote, %s, did not answer", c.cluster.witness()))
+		c.finishPromote(g, CodeUnreachable, fmt.Sprintf("the witness, %s, did not answer", c.cluster.witness()))
 		g.cand = g.cand.reset()
 		return
 	}
@@ -78,7 +78,7 @@ func (c *LeaseCore) failoverBlocker(g *guest) (LeaseVerdict, func() string) {
 		}
 	}
 	if arbiter == "" {
-		return blockedBy(NoTiebreaker, "there is no tiebreaker; you can promote the guest by hand")
+		return blockedBy(NoTiebreaker, "there is no witness; you can promote the guest by hand")
 	}
 	if !g.cand.force {
 		if verdict, reason := c.recordBlocker(g, arbiter); verdict != "" {
@@ -92,14 +92,14 @@ func (c *LeaseCore) failoverBlocker(g *guest) (LeaseVerdict, func() string) {
 		return c.witnesslessBlocker(g)
 	}
 	if !c.isReachable(arbiter) {
-		return NoWitness, func() string { return fmt.Sprintf("%s is unreachable, and so is the third vote, %s", r.Owner, arbiter) }
+		return NoWitness, func() string { return fmt.Sprintf("%s is unreachable, and so is the witness, %s", r.Owner, arbiter) }
 	}
 	if k := c.contact(arbiter); !g.cand.force && g.rec.Promised == 0 && c.now-k.reachableSince < 2*Time(c.timing.Heartbeat) {
 		// The witness has only just become reachable, so a network outage may be ending. The owner
 		// will then probably return too, with the guest's memory intact, whereas a failover would
 		// roll the guest back.
 		return NoWitness, func() string {
-			return fmt.Sprintf("the third vote, %s, is reachable again; waiting briefly for %s to return too", arbiter, r.Owner)
+			return fmt.Sprintf("the witness, %s, is reachable again; waiting briefly for %s to return too", arbiter, r.Owner)
 		}
 	}
 	return "", nil
@@ -202,7 +202,7 @@ func (c *LeaseCore) onAskReply(m FailoverPreVoteReply) {
 	}
 	if !m.Would {
 		c.explainRefusal(g, m)
-		c.finishPromote(g, c.refusalCode(g, m.Verdict), fmt.Sprintf("the third vote does not agree to a failover: %s", m.Reason))
+		c.finishPromote(g, c.refusalCode(g, m.Verdict), fmt.Sprintf("the witness does not agree to a failover: %s", m.Reason))
 		return
 	}
 	if g.cand.force && !g.cand.acceptOutdated && m.Record.Outdated && !g.rec.newerThan(m.Record) {
@@ -281,7 +281,7 @@ func (c *LeaseCore) retryClaim(g *guest) {
 	witness := c.claimWitness(g)
 	if !c.isReachable(witness) && c.now-c.start > c.timers.failureTimeout {
 		c.explain(g, NoWitness, func() string {
-			return fmt.Sprintf("a failover has begun, but the third vote, %s, is unreachable", witness)
+			return fmt.Sprintf("a failover has begun, but the witness, %s, is unreachable", witness)
 		})
 	}
 
@@ -309,7 +309,7 @@ func (c *LeaseCore) onClaimReply(m OwnershipClaimReply) {
 		return
 	}
 	g.rec.Promised, g.rec.PromisedEarly = 0, false
-	c.finishPromote(g, c.refusalCode(g, m.Verdict), fmt.Sprintf("the third vote refused: %s", m.Reason))
+	c.finishPromote(g, c.refusalCode(g, m.Verdict), fmt.Sprintf("the witness refused: %s", m.Reason))
 	g.cand = g.cand.reset()
 	c.explain(g, VerdictClaimRefused, func() string { return fmt.Sprintf("%s refused the failover: %s", m.From, m.Reason) })
 	c.learnRecord(m.Record)

@@ -119,15 +119,15 @@ func (c *LeaseCore) fastFailoverObstacle(g *guest) string {
 	case !r.Gated && !c.mutant.has(mutantStandbyIgnoresGated):
 		return "the owner has not announced that all of the guest's output waits for checkpoints"
 	case hasWitness && !c.isReachable(r.Arbiter):
-		return "the third vote is unreachable"
+		return "the witness is unreachable"
 	case hasWitness && !c.contact(r.Arbiter).fastFailover:
-		return "the third vote runs a release without fast failover"
+		return "the witness runs a release without fast failover"
 	case mine && !c.isReachable(r.Standby):
 		return "the standby is unreachable"
 	case mine && !c.contact(r.Standby).fastFailover:
 		return "the standby pauses fast failover for ten minutes after a false alarm"
 	case mine && (g.hold.peerRev != r.Rev || hasWitness && !c.isStoredEverywhere(g)):
-		return "the standby or the third vote has not stored the guest's current record yet"
+		return "the standby or the witness has not stored the guest's current record yet"
 	}
 	return ""
 }

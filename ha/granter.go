@@ -147,7 +147,7 @@ func (v *voter) claimRefusal(g *guest, from NodeID, epoch uint64, force, fast, s
 		case r.Standby != from:
 			return NotStandby, fmt.Sprintf("the node that holds the replica is %q", r.Standby)
 		case r.Arbiter != v.self:
-			return VerdictOwnerLacksTiebreaker, fmt.Sprintf("%s does not run it with leases from this third vote", r.Owner)
+			return VerdictOwnerLacksTiebreaker, fmt.Sprintf("%s does not run it with leases from this witness", r.Owner)
 		case !r.Run && !stopped:
 			return Stopped, "the user wants the guest stopped"
 		case r.Level == LevelNone:

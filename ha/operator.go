@@ -30,7 +30,7 @@ func (c *LeaseCore) promote(e Promote) {
 	case c.now-c.start <= c.timers.failureTimeout:
 		refuse(CodeUnsafe, "this node just started; try again in %v", time.Duration(c.timers.failureTimeout-(c.now-c.start)))
 	case g.rec.Owner == c.self && witnessUp:
-		refuse(CodeUnsafe, "the third vote, %s, answers, but does not confirm the lease", witnessID)
+		refuse(CodeUnsafe, "the witness, %s, answers, but does not confirm the lease", witnessID)
 	case g.rec.Owner == c.self:
 		c.forceUnleased(g, e)
 	case (g.rec.Outdated || !g.cand.ready) && !e.AcceptOutdated:

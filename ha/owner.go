@@ -161,7 +161,7 @@ func (c *LeaseCore) switchOver(e Switchover) {
 	case g.rec.Outdated && !e.StateFullyMigrated:
 		c.reply(e.ID, CodeOutdated, fmt.Sprintf("the replica on %s is not in sync", c.peer()))
 	case g.rec.Arbiter != g.rec.Bound || g.hold.arm != 0:
-		c.reply(e.ID, CodeConflict, "the third vote is being changed; try again")
+		c.reply(e.ID, CodeConflict, "the witness is being changed; try again")
 	case g.hold.peerRev == 0: // the peer ignores the switchover of a guest that it does not know, which would leave that without an owner
 		c.reply(e.ID, CodeConflict, fmt.Sprintf("%s has not yet confirmed that it is the guest's partner; try again", c.peer()))
 	default:

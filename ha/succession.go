@@ -29,7 +29,7 @@ func (c *LeaseCore) cede(e Cede) {
 	case r.Outdated || r.Taking:
 		c.reply(e.ID, CodeOutdated, fmt.Sprintf("the replica on %s is not in sync", c.peer()))
 	case e.Standby == "" || e.Arbiter == "" || r.Arbiter == "" || r.Arbiter != r.Bound || r.Arbiter != c.cluster.witness():
-		c.reply(e.ID, CodeConflict, "the guest's present or next pair has no third vote")
+		c.reply(e.ID, CodeConflict, "the guest's present or next pair has no witness")
 	default:
 		// Outdated keeps a voter of any release from agreeing to a failover in this seat.
 		r.NextStandby, r.NextArbiter, r.Outdated, r.Gated = e.Standby, e.Arbiter, true, false

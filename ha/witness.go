@@ -121,7 +121,7 @@ func (w *Witness) onAsk(m FailoverPreVote) {
 	reply := FailoverPreVoteReply{From: w.self, FromBoot: w.boot, Boot: m.Boot, Seq: m.Seq, Guest: m.Guest, Epoch: m.Epoch, Fast: m.Fast}
 	w.catchUp(m)
 	if g := w.find(m.Guest); g == nil {
-		reply.Verdict, reply.Reason = UnknownGuest, "the third vote does not know the guest"
+		reply.Verdict, reply.Reason = UnknownGuest, "the witness does not know the guest"
 	} else {
 		reply.Record = g.rec.shared()
 		reply.Verdict, reply.Reason = w.claimRefusal(g, m.From, m.Epoch, m.Force, m.Fast, m.Stopped)
@@ -172,11 +172,11 @@ func (w *Witness) decideClaim(g *guest, m OwnershipClaim, refused bool) (LeaseVe
 	case refused && !w.mutant.has(mutantRefusalNotFinal):
 		return StaleClaim, "this claim was refused before"
 	case g == nil:
-		return UnknownGuest, "the third vote does not know the guest"
+		return UnknownGuest, "the witness does not know the guest"
 	case g.rec.Epoch == m.Epoch && g.rec.Owner == m.From && !g.rec.Gone:
 		return "", "" // the claim was granted before, so grant it again
 	case m.To != w.boot:
-		return StaleClaim, "the claim was sent before the third vote restarted"
+		return StaleClaim, "the claim was sent before the witness restarted"
 	}
 	return w.claimRefusal(g, m.From, m.Epoch, m.Force, m.Fast, m.Stopped)
 }

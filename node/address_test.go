@@ -37,7 +37,7 @@ func TestBothAddressesChange(t *testing.T) {
 	b.stop()
 	a.config.Listen, b.config.Listen = transport.AddrList(freeAddr(t)), transport.AddrList(freeAddr(t))
 	a, b = runAgent(t, a.config), runAgent(t, b.config)
-	wantError(t, "a join where nobody is", errOf(b.Join(t.Context(), freeAddr(t), a.token(t))), api.Conflict, "its peer a does not answer there")
+	wantError(t, "a join where nobody is", errOf(b.Join(t.Context(), freeAddr(t), a.token(t))), api.Conflict, "its partner a does not answer there")
 	if _, err := b.Join(t.Context(), a.addr, a.token(t)); err != nil {
 		t.Fatal(err)
 	}

@@ -60,7 +60,7 @@ func TestFailedMigrationReportsFrozenGuest(t *testing.T) {
 	err := <-moved
 	wantError(t, "a move to a node that is gone", err, api.Failed, "it stays on node a: node b has been unreachable for 10s; it is frozen there")
 	wantError(t, "the same", err, api.Failed, "it is frozen there, because its lease has ended: "+
-		"neither node b nor the third vote confirms that this node may run it web continues by itself as soon as node b or the third vote answers")
+		"neither node b nor the witness confirms that this node may run it web continues by itself as soon as node b or the witness answers")
 	runAgent(t, b.config)
 	eventually(t, "the guest to continue", func() bool {
 		v, err := a.VM(t.Context(), "web")

@@ -51,17 +51,17 @@ func TestOutcomes(t *testing.T) {
 	}{
 		"the owner":         {nothing, powerA, Resumes, "b and c would vote for it", false, true},
 		"the partner":       {nothing, powerB, GoesOn, "c confirms its lease", false, true},
-		"the third vote":    {nothing, powerC, GoesOn, "b confirms its lease", false, true},
+		"a third host":      {nothing, powerC, GoesOn, "b confirms its lease", false, true},
 		"the disk":          {nothing, Failure{Disk, "a"}, Resumes, "last checkpoint on b", false, true},
 		"the uplink":        {nothing, Failure{Uplink, "a"}, Migrates, "live migration to b", false, true},
 		"the link":          {nothing, Failure{Link, "b"}, GoesOn, "continue at lan", false, true},
 		"a dead partner":    {losePartner, powerA, StaysDown, "it has a gap", true, false},
 		"and then the vote": {losePartner, powerC, Halts, "no voter would be left", true, false},
-		"a dead third vote": {loseVote, powerA, StaysDown, "its third vote c does not answer", true, false},
+		"a dead witness":    {loseVote, powerA, StaysDown, "its witness c does not answer", true, false},
 		"and the partner":   {loseVote, powerB, Halts, "no voter would be left", true, false},
 		"and a disk":        {loseVote, Failure{Disk, "a"}, Resumes, "", false, false},
 		"only the partner misses the vote": {
-			func(s *Site, _ *Guest) { s.Hosts[1].NoVoteWith = []string{"a"} }, powerA, StaysDown, "b does not reach its third vote c", true, false,
+			func(s *Site, _ *Guest) { s.Hosts[1].NoVoteWith = []string{"a"} }, powerA, StaysDown, "b does not reach its witness c", true, false,
 		},
 		"a new tiebreaker": {func(_ *Site, g *Guest) { g.Pending = true }, powerA, StaysDown, "not in force yet", true, false},
 		"no tiebreaker":    {func(s *Site, _ *Guest) { s.Mode = ha.ModeNone }, powerA, StaysDown, "without a witness, fencing or bias", true, false},
@@ -146,8 +146,8 @@ func TestSummaries(t *testing.T) {
 		"1 of 1 protected guests will fail over if their host dies; the shared storage san must be redundant itself": func(s *Site) {
 			s.Guests[0].SharedPools = []string{"san", "san"}
 		},
-		"no guest has protection":                                     func(s *Site) { s.Guests[0].Level = ha.LevelNone },
-		"this node has no peer, so there is no failover when it dies": func(s *Site) { s.Hosts = s.Hosts[:1] },
+		"no guest has protection": func(s *Site) { s.Guests[0].Level = ha.LevelNone },
+		"this node has no partner, so there is no failover when it dies": func(s *Site) { s.Hosts = s.Hosts[:1] },
 		"1 of 3 protected guests have their full protection; till has a gap": func(s *Site) {
 			add(s, "kiosk", func(g *Guest) { g.IsLeft, g.Uses = true, placement.Resources{} })
 			add(s, "till", func(g *Guest) { g.Covers = ha.LevelNone })

@@ -163,7 +163,7 @@ func (g subject) takeOver(blocked Fate, noDecision string) Outcome {
 	case rank(g.Covers) == 0 && !g.hasLevel():
 		return lost(blocked, "it is not protected")
 	case len(g.site.Hosts) < 2:
-		return lost(blocked, "it cannot fail over, because "+g.Owner+" has no peer")
+		return lost(blocked, "it cannot fail over, because "+g.Owner+" has no partner")
 	case rank(g.Covers) == 0:
 		fail(blocked, g.Gap)
 	case partner.ShutDown:
@@ -254,7 +254,7 @@ func (g subject) whyNoDecision() string {
 	case mode != ha.ModeWitness:
 		return "without a witness, fencing or bias there is no automatic failover"
 	case g.Vote.Name == "":
-		return cannot + "its pair has no third vote"
+		return cannot + "its pair has no witness"
 	case g.isVoteShutDown():
 		return cannot + g.describeVote() + " was shut down"
 	case g.Vote.Host == g.Owner:
@@ -265,7 +265,7 @@ func (g subject) whyNoDecision() string {
 		return cannot + g.Partner + " does not reach " + g.describeVote()
 	}
 	if g.Pending {
-		return cannot + "its tiebreaker is not in force yet"
+		return cannot + "a change of its witness or mode is not in force yet"
 	}
 	return ""
 }
@@ -277,7 +277,7 @@ func (g subject) describeVote() string {
 	if g.Vote.IsWitness {
 		return "the witness " + g.Vote.Name
 	}
-	return "its third vote " + g.Vote.Name
+	return "its witness " + g.Vote.Name
 }
 
 // withoutPartner returns the outcome if the owner loses contact with the partner. failed names a host that is off, if any.
@@ -346,7 +346,7 @@ func (g subject) withoutUplink() Outcome {
 	case len(g.site.Hosts) < 2:
 		return lost(Unreachable, stranded+"there is no other node")
 	case len(remaining) == 0 && !g.PartnerSilent && g.hasLevel():
-		return g.isolated(sameBridge + "; if that goes for the third vote too, the guest fails over as in `vmctl ha what-if " + g.Owner + "`")
+		return g.isolated(sameBridge + "; if that goes for the witness too, the guest fails over as in `vmctl ha what-if " + g.Owner + "`")
 	case g.NoEvacuation != "":
 		return lost(Unreachable, stranded+g.NoEvacuation).withBrief(brief)
 	case len(remaining) == 0:

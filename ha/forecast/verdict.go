@@ -41,7 +41,7 @@ func (s Site) Judge() (v Verdict) {
 	case len(atRisk) > 0 && describeOutage(atRisk) != "":
 		v.Summary = describeOutage(atRisk)
 	case len(s.Hosts) < 2:
-		v.Summary = "this node has no peer, so there is no failover when it dies"
+		v.Summary = "this node has no partner, so there is no failover when it dies"
 	case len(guests) == 0:
 		v.Summary = "no guest has protection"
 	case len(atRisk) > 0:

@@ -77,7 +77,7 @@ func Routes() []Route {
 		{"POST /v1/cluster/resolve", Administer, "choose between concurrent changes of a setting", "", exchangesJSON((*Backend).resolveConflict)},
 		{"PUT /v1/cluster/mode", Administer, "choose how a pair decides on failover", "", exchangesJSON((*Backend).setMode)},
 		{"PUT /v1/cluster/lease", Administer, "set the lease duration", "", exchangesJSON((*Backend).setLease)},
-		{"POST /v1/cluster/fence/check", Operate, "query the peer's power state through the fencing device", "", returnsJSON((*Backend).checkFence)},
+		{"POST /v1/cluster/fence/check", Operate, "query the partner's power state through the fencing device", "", returnsJSON((*Backend).checkFence)},
 		{"POST /v1/witness", Administer, "add a witness", "", exchangesJSON((*Backend).addWitness)},
 		{"DELETE /v1/witness", Administer, "remove the witness", "", returnsJSON((*Backend).removeWitness)},
 

@@ -14,7 +14,7 @@ func clusterShutdownCommand() *cli.Command {
 	return &cli.Command{
 		Name: "shutdown", Usage: "shut all guests down with their replicas in sync, and stop all agents",
 		Description: "Afterwards, power the hosts off in any order. The guests that were running boot again as soon as\n" +
-			"their owner or their partner is back, together with the tiebreaker.",
+			"their owner or their partner is back, together with the witness.",
 		Flags: []cli.Flag{&cli.DurationFlag{
 			Name: "timeout", Usage: "finish within `TIME`, even if that kills guests", DefaultText: "shutdown-timeout, if it is set",
 		}},

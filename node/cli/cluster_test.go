@@ -23,7 +23,7 @@ func TestClusterTableShowsTiebreaker(t *testing.T) {
 		{api.Cluster{Mode: "none"}, "no witness: when a node dies, an alarm is raised"},
 		{api.Cluster{Mode: "bias", Bias: "a"}, "bias: only a takes guests over automatically"},
 		{api.Cluster{Mode: "fence", FenceDelaySeconds: 5},
-			"fence: a node powers off its unreachable peer, then takes over its guests (the owner may fence 5 s earlier)"},
+			"fence: a node powers off its unreachable partner, then takes over its guests (the owner may fence 5 s earlier)"},
 		{api.Cluster{Mode: "witness", Witness: &api.Witness{Name: "w", Addr: "10.0.0.3:7441"}}, "10.0.0.3:7441"},
 		{api.Cluster{Mode: "witness"}, "witness: this node does not know the witness yet"},
 	} {
@@ -68,7 +68,7 @@ func TestThreeNodesAreNotToldOfAPair(t *testing.T) {
 		{pair, "cluster status", "cluster shop, mode witness\n"},
 		{three, "cluster status", "cluster shop, 3 nodes\n"},
 		{pair, "witness remove", "witness removed; if a node fails, fail its guests over with `vmctl ha promote`\n"},
-		{three, "witness remove", "witness removed; the nodes cast each other's third votes, so guests still fail over\n"},
+		{three, "witness remove", "witness removed; the nodes are each other's witnesses, so guests still fail over\n"},
 		{pair, "node shutdown", "db  continues on b\n"},
 		{three, "node shutdown", "db  continues on another node\n"},
 		{three, "node maintenance on", "db  continues on c\n"},

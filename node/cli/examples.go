@@ -190,8 +190,8 @@ var examples = map[string][]string{
 	"upgrade pause":  {"vmctl upgrade pause", "vmctl upgrade pause --drop"},
 	"upgrade resume": {"vmctl upgrade resume"},
 	"upgrade start": {
-		"vmctl upgrade start --to 0.5.0 --system --window 'Sun 02:00'",
-		"vmctl upgrade start --to 0.5.0 --all-remotes",
+		"vmctl upgrade start --to 0.6.0 --system --window 'Sun 02:00'",
+		"vmctl upgrade start --to 0.6.0 --all-remotes",
 	},
 	"upgrade status": {"vmctl upgrade status --all-remotes"},
 

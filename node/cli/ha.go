@@ -50,7 +50,7 @@ func haCommand() *cli.Command {
 			Name: "mode", Usage: "show or set how a pair decides on failover when a node is unreachable", ArgsUsage: "[none|fence|bias]",
 			Description: "The mode is for a pair. With three or more nodes, another node is the witness.\n\n" +
 				"witness  A third machine provides quorum. This is the safest mode; `vmctl witness add` sets it.\n" +
-				"fence    A node powers off its unreachable peer with a fencing device (fence: in the config\n" +
+				"fence    A node powers off its unreachable partner with a fencing device (fence: in the config\n" +
 				"         file), then takes over its guests. Both nodes' devices must work when you set this.\n" +
 				"bias     Guests fail over automatically only to NODE. The other node's guests freeze whenever\n" +
 				"         NODE is unreachable, even if NODE has failed.\n" +
@@ -156,14 +156,14 @@ func modeText(cluster api.Cluster) string {
 	switch cluster.Mode {
 	case "witness":
 		if cluster.Grown {
-			return "each pair of nodes has its third vote on another node" + ifElse(cluster.Witness != nil, ", or on the witness", "")
+			return "the witness of each pair of nodes is another node" + ifElse(cluster.Witness != nil, ", or the separate witness", "")
 		}
 		if cluster.Witness == nil {
 			return "witness: this node does not know the witness yet"
 		}
-		return "witness: " + cluster.Witness.Addr + " is the tiebreaker"
+		return "witness: " + cluster.Witness.Addr + " decides failovers"
 	case "fence":
-		return fmt.Sprintf("fence: a node powers off its unreachable peer, then takes over its guests (the owner may fence %g s earlier)",
+		return fmt.Sprintf("fence: a node powers off its unreachable partner, then takes over its guests (the owner may fence %g s earlier)",
 			cluster.FenceDelaySeconds)
 	case "bias":
 		return "bias: only " + cluster.Bias + " takes guests over automatically"

@@ -38,7 +38,7 @@ func migrateCommand() *cli.Command {
 			},
 			&cli.StringFlag{Name: "max-bandwidth", Usage: "limit the transfer of disks and memory to `SIZE` per second; default: no limit"},
 			&cli.StringFlag{Name: "timeout", Usage: "cancel the migration if the copy takes longer than `TIME`; default: no limit"},
-			forceFlag("skip the checks of failover capacity, host labels and networks"),
+			forceFlag("skip the checks of capacity, host labels and networks, and the verification after a crash"),
 		},
 		Action: migrateGuest,
 	}

@@ -126,11 +126,11 @@ func printStatusHosts(w io.Writer, s api.Status, isBrief bool) {
 		case countsPeers && m.Reachable && m.State == api.MemberInService:
 			healthy = append(healthy, m.Name)
 		default:
-			fmt.Fprintf(w, "peer\t%s\t%s, %s\n", m.Name, peerText(m), lastSeenText(m.SeenAgo))
+			fmt.Fprintf(w, "node\t%s\t%s, %s\n", m.Name, peerText(m), lastSeenText(m.SeenAgo))
 		}
 	}
 	if len(healthy) > 0 {
-		fmt.Fprintf(w, "peers\t%d\treachable: %s\n", len(healthy), health.Names(healthy, namesWidth))
+		fmt.Fprintf(w, "nodes\t%d\treachable: %s\n", len(healthy), health.Names(healthy, namesWidth))
 	}
 
 	if witness := s.Cluster.Witness; witness != nil {

@@ -92,7 +92,7 @@ func witnessAdd(c *cli.Context) error {
 		return err
 	}
 	return printResult(c, added, func(w *tabwriter.Writer) {
-		role := ifElse(len(otherNodes(c)) > 1, "now casts the third vote when no node can", "is now the tiebreaker")
+		role := ifElse(len(otherNodes(c)) > 1, "now votes when no node can", "now decides failovers")
 		fmt.Fprintf(w, "witness %s at %s %s\n", added.Name, added.Addr, role)
 	})
 }
@@ -106,7 +106,7 @@ func witnessRemove(c *cli.Context) error {
 	}
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) {
 		if len(otherNodes(c)) > 1 {
-			fmt.Fprintln(w, "witness removed; the nodes cast each other's third votes, so guests still fail over")
+			fmt.Fprintln(w, "witness removed; the nodes are each other's witnesses, so guests still fail over")
 			return
 		}
 		fmt.Fprintln(w, "witness removed; if a node fails, fail its guests over with `vmctl ha promote`")
@@ -122,7 +122,7 @@ func witnessStatus(c *cli.Context) error {
 		return err
 	}
 	if cluster.Witness == nil {
-		hint := ifElse(len(cluster.Members) > 2, "Its nodes cast each other's third votes.", "Add one: `vmctl witness add ADDR:PORT --token TOKEN`.")
+		hint := ifElse(len(cluster.Members) > 2, "Its nodes are each other's witnesses.", "Add one: `vmctl witness add ADDR:PORT --token TOKEN`.")
 		return api.Errorf(api.NotFound, "cluster %s has no witness", cluster.Name).WithHint("%s", hint)
 	}
 	x := *cluster.Witness

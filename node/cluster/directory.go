@@ -139,7 +139,7 @@ func (p *Peers) Reconnect(ctx context.Context, addr string) error {
 	_, cluster, _ := p.Cluster()
 	who, where := "no other member answers", "another member"
 	if peer, paired := p.Members.Peer(); paired {
-		who, where = "its peer "+peer.Name+" does not answer", peer.Name
+		who, where = "its partner "+peer.Name+" does not answer", peer.Name
 	}
 	return model.Errorf(model.Conflict, "join through %s: this node is already in cluster %s, and %s there: %v", addr, cluster, who, failure).
 		WithHint("Give the address at which %s listens. To leave the cluster, use `vmctl cluster leave`.", where)

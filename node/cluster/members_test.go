@@ -70,7 +70,7 @@ func TestDialRefusesUnknownNode(t *testing.T) {
 				if !errors.Is(err, transport.ErrUnreachable) {
 					t.Errorf("%s: the peer %q was not dialed: %v", when, node, err)
 				}
-			} else if !errors.As(err, &refusal) || refusal.Code != model.Unreachable || refusal.Message != "this node has no peer" {
+			} else if !errors.As(err, &refusal) || refusal.Code != model.Unreachable || refusal.Message != "this node has no partner" {
 				t.Errorf("%s: the call to %q was not refused: %v", when, node, err)
 			}
 		}

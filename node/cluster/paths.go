@@ -195,7 +195,7 @@ func (m *Members) dial(ctx context.Context, node, purpose, guest string, opts wi
 	case !isMember && m.IsGrown():
 		return nil, model.Errorf(model.Unreachable, "node %s is not a member of the cluster", node)
 	case !isMember || id == nil || node == m.self:
-		return nil, model.Errorf(model.Unreachable, "this node has no peer")
+		return nil, model.Errorf(model.Unreachable, "this node has no partner")
 	}
 	err = m.checkProtocol(node, purpose)
 	if err != nil {

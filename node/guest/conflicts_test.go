@@ -102,7 +102,7 @@ func TestDisksAreUnsettledWithoutLease(t *testing.T) {
 	t.Parallel()
 	g := newIdleGuest(t)
 	statetest.SetState(g, func(s *statetest.StateFields) { s.Machine, s.Deadline = &state.Machine{}, 1 })
-	wantRefusal(t, "DisksUnsettled", DisksUnsettled(t.Context(), g, "change"), model.Unsafe, "neither node b nor the third vote confirms")
+	wantRefusal(t, "DisksUnsettled", DisksUnsettled(t.Context(), g, "change"), model.Unsafe, "neither node b nor the witness confirms")
 }
 
 type thawedGuard struct{ vm.Guard }

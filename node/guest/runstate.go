@@ -31,7 +31,7 @@ func (g *Guest) WhyFrozen() string {
 }
 
 func nobodyConfirms(g *state.Guest) string {
-	return "neither " + g.DescribePartner() + " nor the third vote confirms"
+	return "neither " + g.DescribePartner() + " nor the witness confirms"
 }
 
 // isFrozenByGuard reports whether the guard has frozen its guest.

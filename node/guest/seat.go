@@ -104,7 +104,7 @@ func (sc *SeatChanger) advanceTo(ctx context.Context, move *Operation, goal seat
 		sc.lease.MarkLeaseRecordStale()
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("neither node %s nor the third vote confirms that the old replica is out of use", sc.guest.State().Partner())
+		return fmt.Errorf("neither node %s nor the witness confirms that the old replica is out of use", sc.guest.State().Partner())
 	}
 	return err
 }

@@ -97,7 +97,7 @@ func (pw *Power) OrderStop(ctx context.Context) (warnings []string, _ error) {
 	}
 
 	now := g.State()
-	g.Log.Warn("neither the partner nor the third vote has confirmed that the guest must stay stopped", "partner", now.Partner())
+	g.Log.Warn("neither the partner nor the witness has confirmed that the guest must stay stopped", "partner", now.Partner())
 	if now.IsReplicaOutdatedConfirmed() {
 		return nil, nil
 	}

@@ -39,7 +39,7 @@ func (d *Driver) NodeAlarms(ctx context.Context, isDissolved func(partner string
 }
 
 func pairAlarmText(kind ha.AlarmKind, partner ha.NodeID, status ha.LeaseCoreStatus) string {
-	vote := string(status.Cluster.Witness) + ", the third vote for this node and " + string(partner) + ","
+	vote := string(status.Cluster.Witness) + ", the witness for this node and " + string(partner) + ","
 	switch kind {
 	case ha.AlarmWitnessLost:
 		return vote + " is unreachable"

@@ -52,7 +52,7 @@ func (o *OutputBuffer) ConfirmOwnership(ctx context.Context, m *state.Machine) e
 		case hasExited:
 			return errExitedDuringCapture
 		case !now.HasLease():
-			return fmt.Errorf("%s may have taken the guest over: neither it nor the third vote confirms this node as the owner", now.DescribePartner())
+			return fmt.Errorf("%s may have taken the guest over: neither it nor the witness confirms this node as the owner", now.DescribePartner())
 		case ctx.Err() != nil:
 			return fmt.Errorf("confirm that this node still owns the guest: %w", context.Cause(ctx))
 		}

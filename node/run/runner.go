@@ -31,7 +31,7 @@ type Runner struct {
 
 // ErrNoLease is returned when a guest is started without a valid lease. It does not count as a
 // failure of the guest.
-var ErrNoLease = errors.New("there is no lease: neither the partner nor the third vote has confirmed that this node may run the guest")
+var ErrNoLease = errors.New("there is no lease: neither the partner nor the witness has confirmed that this node may run the guest")
 
 // guestOOMScoreAdj is the oom_score_adj of a guest's QEMU. The OOM killer picks unrelated processes
 // first, then the agent (-800), and guests last. Killing the agent does little harm, because it

@@ -77,7 +77,7 @@ func (s *Service) serveSweep(_ context.Context, conn *wire.Conn, hello wire.Hell
 		})
 	}
 	if err != nil {
-		s.Log.Debug("cannot sweep the third votes", "node", hello.Node, "error", err)
+		s.Log.Debug("cannot sweep the witness's votes", "node", hello.Node, "error", err)
 	}
 }
 

@@ -98,7 +98,7 @@ func (s *Service) cluster(id string) (*cluster, error) {
 	c := s.newCluster(id, id, seatTable{}, grownLimits)
 	c.retired = map[retirement]bool{}
 	if err := errors.Join(c.loadPairs(), c.loadExpelled(), c.loadInstallations()); err != nil {
-		return nil, fmt.Errorf("load the third votes: %w", err)
+		return nil, fmt.Errorf("load the witness's votes: %w", err)
 	}
 	s.grown[id] = c
 	return c, nil

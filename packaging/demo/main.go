@@ -238,7 +238,7 @@ func loseOwner(ctx context.Context, l *lab.Lab, detector *lab.SplitBrainDetector
 	if err != nil {
 		return err
 	}
-	logStep("the guest is protected: it runs on %s, its replica is on %s, and %s has the third vote", v.Owner, v.Replica.Node, v.Replica.ThirdVote)
+	logStep("the guest is protected: it runs on %s, its replica is on %s, and %s is the witness", v.Owner, v.Replica.Node, v.Replica.ThirdVote)
 	out, err := l.Node(v.Owner).RunVmctl(ctx, "status")
 	if err != nil {
 		return err

@@ -9,8 +9,8 @@ priority: optional
 maintainer: The vmctl authors <vmctl@localhost>
 license: Apache-2.0
 description: |
-  tiebreaker for pairs of vmctl hosts
-  The witness gives a two-node cluster its third vote. It runs no guests and
+  witness for pairs of vmctl hosts
+  The witness decides failovers in a two-node cluster. It runs no guests and
   needs no QEMU. The package vmctl contains the witness too.
 conflicts: [vmctl]
 
@@ -31,4 +31,4 @@ scripts: {postinstall: witness-postinst, preremove: witness-prerm}
 rpm:
   scripts: {posttrans: witness-posttrans}
   buildhost: localhost
-  summary: tiebreaker for pairs of vmctl hosts
+  summary: witness for pairs of vmctl hosts

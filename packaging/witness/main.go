@@ -18,7 +18,7 @@ import (
 	"vmctl/node/witness"
 )
 
-const usage = `This vmctl has only the witness, the tiebreaker for clusters of hosts.
+const usage = `This vmctl has only the witness, which decides failovers for clusters of hosts.
 
    vmctl witness run      run the witness in the foreground
    vmctl witness token    print the token that adds this witness to a cluster

@@ -90,7 +90,7 @@ func stepsForProtection(s api.Status, incident api.Incident, host api.Member, si
 	}
 
 	if len(incident.WithoutVote) > 0 {
-		steps = append(steps, step(api.NextVoteOnReturn, "Third votes return with %s, or with another host or a witness.", host.Name))
+		steps = append(steps, step(api.NextVoteOnReturn, "Guests get a witness again when %s returns, or when you add a host or a witness.", host.Name))
 	}
 	return steps
 }

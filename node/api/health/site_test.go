@@ -54,11 +54,11 @@ func TestDeadHost(t *testing.T) {
   failed over            1  web
   stopped, can start     1  files
   no replica             4  web, drilled and 2 more
-  no third vote          1  till
+  no witness             1  till
   next: ` + "`vmctl ha why broken`" + ` says why that guest does not run.
   next: Unprotected guests stay down until a returns, unless you restore their backups.
   next: New replicas in 4m0s, unless a returns first.
-  next: Third votes return with a, or with another host or a witness.
+  next: Guests get a witness again when a returns, or when you add a host or a witness.
 `
 	if got := IncidentText(s.Incidents[0], 25); got != want || s.Health != api.SiteGuestsDown {
 		t.Errorf("the site is %s:\n%s", s.Health, got)

@@ -23,7 +23,7 @@ func IncidentText(incident api.Incident, width int) string {
 	row("stopped, can start", incident.Startable)
 	row("stopped, unavailable", incident.Unavailable)
 	row("no replica", incident.WithoutReplica)
-	row("no third vote", incident.WithoutVote)
+	row("no witness", incident.WithoutVote)
 
 	for _, next := range incident.Next {
 		fmt.Fprintf(&text, "  next: %s\n", next.Text)

@@ -26,7 +26,7 @@ func (u *user) testStandaloneHost() {
 	u.setViewport(1440, 850, "light")
 	u.origin = u.A.Addr + ":7443"
 	u.navigate(u.loginLink(u.A))
-	u.awaitElement(".verdict", "has no peer")
+	u.awaitElement(".verdict", "has no partner")
 	u.awaitElement(".alone .host", "serves this page")
 	u.checkPage("alone")
 	u.navigate("about:blank")

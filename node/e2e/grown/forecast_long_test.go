@@ -49,7 +49,7 @@ func TestEveryHostPredictsAlike(t *testing.T) {
 	c.expectPrediction("a", `kiosk +stays-stopped.*\nnight +startable.*\ntill +boots`)
 
 	c.lose(third)
-	c.expectPrediction("a", `till +stays-down .*LOST.*third vote c does not answer`)
+	c.expectPrediction("a", `till +stays-down .*LOST.*witness c does not answer`)
 	c.expectPrediction("b", `till +halts`)
 	c.expectOutput(c.A, "status", "not-protected")
 	c.powerOn(third)

@@ -54,7 +54,7 @@ func TestPlacementHolds(t *testing.T) {
 	if out := c.run(third, "node shutdown"); strings.Count(out, "has its replica on another node") != 4 || strings.Contains(out, "of 5 guests") {
 		t.Errorf("the shutdown has not moved the replicas of all four guests:\n%s", out)
 	}
-	if out, _ := c.A.RunVmctl(t.Context(), "status"); !strings.Contains(out, "NOT PROTECTED") || !strings.Contains(out, "third vote c") {
+	if out, _ := c.A.RunVmctl(t.Context(), "status"); !strings.Contains(out, "NOT PROTECTED") || !strings.Contains(out, "witness c") {
 		t.Errorf("no vote is left for a failover, but:\n%s", out)
 	}
 	c.powerCut(third)

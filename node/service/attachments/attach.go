@@ -90,7 +90,7 @@ func (at *Attacher) find(ctx context.Context, g *guest.Guest, from string) (spec
 	}
 	switch {
 	case len(found) == 0 && failure != nil:
-		return specs.Attachment{}, service.Prefixed(fmt.Sprintf("%.70q is not in the places that can be read", reference), failure)
+		return specs.Attachment{}, service.Prefixed(fmt.Sprintf("%.70q is not in the targets that can be read", reference), failure)
 	case len(found) == 0:
 		return specs.Attachment{}, api.Errorf(api.NotFound, "there is no snapshot, backup or recovery point %.70q", reference).
 			WithHint("See `vmctl snapshot ls`, `vmctl backup ls` and `vmctl dr points`. Give at least %d characters of an ID.", snapshots.MinIDPrefix)

@@ -120,7 +120,7 @@ func (b *Balancer) blockedReason(status api.Status) string {
 	peers, isAlone := b.Peers.Names(), len(b.Peers.Reachable()) == 0
 	switch {
 	case status.Cluster == nil || len(status.Cluster.Members) < 2:
-		return "this node has no peer"
+		return "this node has no partner"
 	case isAlone && len(peers) == 1:
 		return "node " + peers[0] + " does not answer"
 	case isAlone:

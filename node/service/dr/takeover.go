@@ -170,7 +170,7 @@ func (w *worker) clear(ctx context.Context, st standing, claim offsite.Claim) er
 	}
 	isFree, err := w.Topology.AwaitUUIDFree(ctx, w.id)
 	if err == nil && !isFree {
-		err = api.Errorf(api.Unreachable, "another node or the third vote has not yet acknowledged the removal of its former disks")
+		err = api.Errorf(api.Unreachable, "another node or the witness has not yet acknowledged the removal of its former disks")
 	}
 	return err
 }

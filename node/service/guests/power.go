@@ -259,7 +259,7 @@ func (p *Power) awaitLease(ctx context.Context, g *guest.Guest) error {
 	defer cancel()
 	for now := g.State(); !now.HasLease(); now = g.State() {
 		if !wait.Sleep(ctx, 20*time.Millisecond) {
-			return api.Errorf(api.Unsafe, "start %s: neither %s nor the third vote confirms that this node may run it: %s",
+			return api.Errorf(api.Unsafe, "start %s: neither %s nor the witness confirms that this node may run it: %s",
 				g.Name(), p.DescribePartner(g.ID), now.LeaseVerdict().Reason).WithHint("See `vmctl cluster status` and `vmctl ha why %s`.", g.Name())
 		}
 	}

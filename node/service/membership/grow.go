@@ -63,7 +63,7 @@ func (s *Service) Grow(ctx context.Context, options api.GrowOptions) (api.Cluste
 		return api.Cluster{}, api.Errorf(api.Unreachable, "%s: node %s does not answer", attempt, peer.Name)
 	case core.Cluster.Mode == ha.ModeFence || core.Cluster.Mode == ha.ModePreferredNode:
 		return api.Cluster{}, api.Errorf(api.Conflict, "%s: the mode %s works only with two nodes", attempt, core.Cluster.Mode).
-			WithHint("First add a witness, or run `vmctl ha mode none`. The third node then becomes the tiebreaker.")
+			WithHint("First add a witness, or run `vmctl ha mode none`. The third node then becomes the witness.")
 	case cmp.Or(s.reporter.GrowBlocker(), info.GrowBlocker) != "":
 		return api.Cluster{}, api.Errorf(api.Conflict, "%s: %s", attempt, cmp.Or(s.reporter.GrowBlocker(), info.GrowBlocker))
 	}

@@ -201,7 +201,7 @@ func (s *Service) RemoveNode(ctx context.Context, node string, confirmOff bool) 
 		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it must be in maintenance and own no guest, but owns %d", attempt, len(owned)).
 			WithHint("Run `vmctl --node %s node maintenance on`.", node)
 	case isUp && dependent != "":
-		return api.Cluster{}, api.Errorf(api.Conflict, "%s: a node of %s is unreachable, so that guest may need this one's third vote", attempt, dependent).
+		return api.Cluster{}, api.Errorf(api.Conflict, "%s: a node of %s is unreachable, so that guest may need this one as its witness", attempt, dependent).
 			WithHint("Wait until the guest is protected again, or first remove the unreachable node.")
 	case isUp && lastCopy != "":
 		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it has the last copy of %s, whose owner is unreachable", attempt, lastCopy).

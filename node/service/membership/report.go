@@ -144,7 +144,7 @@ func lastContact(core ha.LeaseCoreStatus, lastSeen ha.Time) (bool, *float64) {
 func (r *Reporter) GrowBlocker() string {
 	for _, p := range r.pools.Statuses() {
 		if p.Shared && strings.HasPrefix(p.Location, "dir:") {
-			return fmt.Sprintf("node %s has the shared directory %s, which needs a fence device for one peer", r.Node, p.Name)
+			return fmt.Sprintf("node %s has the shared directory %s, which needs a fence device for one partner", r.Node, p.Name)
 		}
 	}
 	return ""

@@ -222,7 +222,7 @@ func (t *Tiebreaker) catchUp(ctx context.Context) error {
 	case !paired:
 		return nil
 	case len(synced) == 0:
-		return errors.New("the peer does not answer")
+		return errors.New("the partner does not answer")
 	}
 	return t.reporter.awaitPeerConfig(ctx, "merge the settings", peer.Name)
 }

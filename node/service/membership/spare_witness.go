@@ -39,7 +39,7 @@ func (t *ThirdVotes) watchSpareWitness(ctx context.Context) {
 		}
 
 		witness, isKnown := record.Witness(ha.NodeID(spare))
-		text := fmt.Sprintf("the witness %s at %s is unreachable, so it could not cast a third vote while a host is off", witness.Name, witness.Addr)
+		text := fmt.Sprintf("the witness %s at %s is unreachable, so it could not vote while a host is off", witness.Name, witness.Addr)
 		t.Alarms.RaiseOrClear(alarmSpareWitness, "", isKnown && silence > spareWitnessPatience, text)
 	})
 }

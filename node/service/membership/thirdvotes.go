@@ -109,7 +109,7 @@ func (t *ThirdVotes) Configure(ctx context.Context, partner string) error {
 	})
 	if err == nil && before != "" && after != before {
 		t.Journal.Record(events.Info, "third-vote-changed", "", t.Peers.Members.ReplaceWitnessIDsWithNames(
-			"the third vote of the pair with "+partner+" is now "+cmp.Or(string(after), "missing")+" instead of "+string(before)))
+			"the witness of the pair with "+partner+" is now "+cmp.Or(string(after), "missing")+" instead of "+string(before)))
 	}
 	return err
 }

@@ -71,10 +71,10 @@ func (t *Tiebreaker) CheckFence(ctx context.Context) (api.FenceCheck, error) {
 	other, _ := t.Peers.Members.Peer()
 	device := t.device
 	if t.Peers.Members.IsGrown() {
-		return check, api.Errorf(api.Conflict, "check the fencing device: a grown cluster uses none, because its nodes cast each other's third votes")
+		return check, api.Errorf(api.Conflict, "check the fencing device: a grown cluster uses none, because its nodes are each other's witnesses")
 	}
 	if other.Name == "" {
-		return check, api.Errorf(api.Conflict, "check the fencing device: node %s has no peer", t.Node).WithHint("See `vmctl cluster join --help`.")
+		return check, api.Errorf(api.Conflict, "check the fencing device: node %s has no partner", t.Node).WithHint("See `vmctl cluster join --help`.")
 	}
 	if device == nil {
 		return check, api.Errorf(api.Conflict, "check the fencing device: node %s has no fencing device for %s", t.Node, other.Name).
@@ -137,7 +137,7 @@ func (t *Tiebreaker) SetMode(ctx context.Context, change api.ModeChange) (api.Cl
 	case t.Peers.Members.Identity() == nil:
 		return api.Cluster{}, cluster.NotInClusterError("set the mode " + change.Mode)
 	case t.Peers.Members.IsGrown():
-		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: in a grown cluster, the nodes cast each other's third votes", mode).
+		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: in a grown cluster, the nodes are each other's witnesses", mode).
 			WithHint("See `vmctl cluster shrink --help`.")
 	case mode == ha.ModeWitness:
 		return api.Cluster{}, api.Errorf(api.Usage, "set the mode witness: add a witness instead").
@@ -148,7 +148,7 @@ func (t *Tiebreaker) SetMode(ctx context.Context, change api.ModeChange) (api.Cl
 		return api.Cluster{}, api.Errorf(api.Usage, "set the mode bias: %q is not one of the two nodes", change.Bias).
 			WithHint("Name the node with --bias NODE.")
 	case mode != ha.ModeNone && !paired:
-		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: this node has no peer yet", mode).WithHint("See `vmctl cluster join`.")
+		return api.Cluster{}, api.Errorf(api.Conflict, "set the mode %s: no other node has joined yet", mode).WithHint("See `vmctl cluster join`.")
 	}
 	if err := t.checkTiebreakerChange(ctx, "set the mode "+change.Mode); err != nil {
 		return api.Cluster{}, err
@@ -170,7 +170,7 @@ func (t *Tiebreaker) SetMode(ctx context.Context, change api.ModeChange) (api.Cl
 	}
 	texts := map[ha.TiebreakerMode]string{
 		ha.ModeNone:          "mode none: there is no automatic failover when a node dies",
-		ha.ModeFence:         "mode fence: an unreachable node is powered off by its peer, which then takes over its guests",
+		ha.ModeFence:         "mode fence: an unreachable node is powered off by its partner, which then takes over its guests",
 		ha.ModePreferredNode: "mode bias: only " + change.Bias + " takes guests over automatically",
 	}
 	t.Journal.Record(events.Warning, "mode-changed", "", texts[mode])
@@ -238,9 +238,9 @@ func (t *Tiebreaker) AddWitness(ctx context.Context, addr, witnessToken string) 
 	if err := t.useWitness(ctx, witness); err != nil {
 		return api.Witness{}, err
 	}
-	role := "is now the tiebreaker"
+	role := "now decides failovers"
 	if len(t.Peers.Names()) > 1 {
-		role = "now casts the third vote of a pair when no node can"
+		role = "now votes for a pair when no node can"
 	}
 	t.Journal.Record(events.Info, "witness-added", "", fmt.Sprintf("the witness %s at %s %s", witness.Name, addr, role))
 	return api.Witness{Name: witness.Name, Addr: addr, Reachable: true}, nil
@@ -306,7 +306,7 @@ func (t *Tiebreaker) RemoveWitness(ctx context.Context) error {
 	}
 	err = t.change(ctx, "remove the witness", settingTiebreaker, clusterSetting{Mode: ha.ModeNone})
 	if err == nil && len(cluster.Members) > 2 {
-		t.Journal.Record(events.Warning, "witness-removed", "", "the witness was removed: only nodes cast third votes now")
+		t.Journal.Record(events.Warning, "witness-removed", "", "the witness was removed: only nodes act as witnesses now")
 	} else if err == nil {
 		t.Journal.Record(events.Warning, "witness-removed", "", "the witness was removed: there is no automatic failover when a node dies")
 	}

@@ -32,7 +32,7 @@ type move struct {
 func (m *Migrator) admitMove(ctx context.Context, g *guest.Guest, mv move) (warnings []string, _ error) {
 	name, to, now := g.Name(), m.Peers.PartnerOf(g.ID), g.State()
 	if to == "" {
-		return nil, api.Errorf(api.Conflict, "migrate %s: node %s has no peer", name, m.Node).WithHint("See `vmctl cluster join --help`.")
+		return nil, api.Errorf(api.Conflict, "migrate %s: node %s has no partner", name, m.Node).WithHint("See `vmctl cluster join --help`.")
 	}
 
 	err := CheckMayLeave(g, "migrate "+name)

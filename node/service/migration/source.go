@@ -29,7 +29,7 @@ func (j *migrationJob) DescribeStateAfterAbort() (text, hint string) {
 	defer cancel()
 	_ = g.WaitForExitHandling(ctx)
 	now, name := g.State(), g.Name()
-	hint = fmt.Sprintf("%s continues by itself as soon as node %s or the third vote answers. See `vmctl ha why %[1]s`.", name, j.status.To)
+	hint = fmt.Sprintf("%s continues by itself as soon as node %s or the witness answers. See `vmctl ha why %[1]s`.", name, j.status.To)
 	switch left := float64(now.LeaseDeadline()-g.Boot.NowNS()) / 1e9; {
 	case !now.IsRunning() && now.ShouldRun() && now.FailureReason() != "":
 		return "; " + now.FailureReason(), ""
@@ -38,7 +38,7 @@ func (j *migrationJob) DescribeStateAfterAbort() (text, hint string) {
 	case g.IsFrozen(ctx):
 		return "; it is frozen there, because " + g.WhyFrozen(), hint
 	case now.LeaseDeadline() != guard.NoLeaseDeadline && j.isIsolated(ctx):
-		return fmt.Sprintf("; neither node %s nor the third vote answers, so it will be frozen there in %.1f s, when its lease ends",
+		return fmt.Sprintf("; neither node %s nor the witness answers, so it will be frozen there in %.1f s, when its lease ends",
 			j.status.To, max(left, 0)), hint
 	}
 	return "", ""

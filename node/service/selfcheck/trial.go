@@ -241,7 +241,7 @@ func (t *trial) failOver(ctx context.Context) (api.SelftestCheck, error) {
 	case ha.ModeFence, ha.ModePreferredNode:
 		return api.SelftestCheck{Grade: api.GradeSkipped, Found: "in the mode " + cluster.Mode + ", only whole hosts fail over"}, nil
 	default:
-		return api.SelftestCheck{Grade: api.GradeFailed, Found: "without a tiebreaker, no guest fails over", Advice: "See `vmctl witness add --help`."}, nil
+		return api.SelftestCheck{Grade: api.GradeFailed, Found: "without a witness, fencing or bias, no guest fails over", Advice: "See `vmctl witness add --help`."}, nil
 	}
 	drill, err := t.agent.Drill(ctx, t.id, api.DrillOptions{Abrupt: true})
 	if err == nil {

@@ -141,7 +141,7 @@ func (c *Cloner) recreate(ctx context.Context, op *guest.Creation, snap storedSn
 	work.Warnings = append(work.Warnings, userFileWarnings(snap.Spec)...)
 	work.Warnings = append(work.Warnings, c.ReportLeftOut(v.UUID, original, "the original")...)
 	if !uuidFree {
-		work.Warnings = append(work.Warnings, fmt.Sprintf("another node or the third vote has not yet acknowledged the removal of %s, "+
+		work.Warnings = append(work.Warnings, fmt.Sprintf("another node or the witness has not yet acknowledged the removal of %s, "+
 			"so it has a new UUID and its memory is not used", name))
 	}
 	if snap.Memory && !options.NoMemory {

@@ -139,7 +139,7 @@ func isolationWarning(core ha.LeaseCoreStatus, node, partner string) string {
 	if core.Cluster.Witness == "" || !hasNodeAlarm(core, ha.AlarmPeerLost) || !hasNodeAlarm(core, ha.AlarmWitnessLost) {
 		return ""
 	}
-	return fmt.Sprintf("%s reaches neither %s nor the third vote, so it may be %s that is cut off", node, partner, node)
+	return fmt.Sprintf("%s reaches neither %s nor the witness, so it may be %s that is cut off", node, partner, node)
 }
 
 // ownerPromotionCost describes what a guest loses if an operator forces it to run on this node, its

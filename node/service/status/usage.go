@@ -122,13 +122,13 @@ func (u *Usage) usageOf(ctx context.Context, machine *state.Machine, nics map[st
 func (u *Usage) PeerUsage(ctx context.Context) (api.NodeUsage, error) {
 	peers := u.Peers.Names()
 	if len(peers) > 1 {
-		return api.NodeUsage{}, api.Errorf(api.Conflict, "get the peer's resource usage: the cluster has more than two nodes").WithHint("Use /v1/usage/others.")
+		return api.NodeUsage{}, api.Errorf(api.Conflict, "get the other node's resource usage: the cluster has more than two nodes").WithHint("Use /v1/usage/others.")
 	}
 	if len(peers) == 0 {
-		return api.NodeUsage{}, api.Errorf(api.NotFound, "get the peer's resource usage: this node has no peer")
+		return api.NodeUsage{}, api.Errorf(api.NotFound, "get the other node's resource usage: this node is alone")
 	}
 	if !u.Peers.IsReachable(peers[0]) {
-		return api.NodeUsage{}, api.Errorf(api.Unreachable, "get the peer's resource usage: node %s does not answer", peers[0])
+		return api.NodeUsage{}, api.Errorf(api.Unreachable, "get the other node's resource usage: node %s does not answer", peers[0])
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()

@@ -116,7 +116,7 @@ func (s *Service) ReserveSharedDisks(ctx context.Context, g *guest.Guest, verb s
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	if g.OutdatePeerReplica(ctx, s.core) != nil || g.Await(ctx, func(s *state.State) bool { return s.IsOwner() && s.HasLease() }) != nil {
-		return api.Errorf(api.Unsafe, "%s %s: neither %s nor the third vote confirms that this node owns its shared disks",
+		return api.Errorf(api.Unsafe, "%s %s: neither %s nor the witness confirms that this node owns its shared disks",
 			verb, g.Name(), s.DescribePartner(g.ID)).WithHint("See `vmctl ha why %s`.", g.Name())
 	}
 	return nil

@@ -40,11 +40,11 @@ func (t *grown) viewThirdVote(g *guest.Guest) (voter, problem string) {
 	voter = t.Peers.WithVoterNames(string(core.Cluster.Witness))
 	switch {
 	case err != nil || len(core.Guests) == 0 || voter == "":
-		return "", "its pair has no third vote"
+		return "", "its pair has no witness"
 	case !lease.IsVoterReachable(core, core.WitnessLastSeen):
-		return voter, "its third vote " + voter + " does not answer"
+		return voter, "its witness " + voter + " does not answer"
 	case core.Guests[0].Arbiter != core.Cluster.Witness:
-		return voter, "its third vote " + voter + " is not in force yet"
+		return voter, "its witness " + voter + " is not in force yet"
 	}
 	return voter, ""
 }
@@ -68,7 +68,7 @@ func (t *grown) describePlacement(g *guest.Guest, core ha.LeaseCoreStatus) strin
 	}
 	text += ", and node " + t.StandbyOf(now) + " has its replica"
 	if core.Cluster.Witness != "" {
-		text += "; the third vote is " + t.Peers.WithVoterNames(string(core.Cluster.Witness))
+		text += "; the witness is " + t.Peers.WithVoterNames(string(core.Cluster.Witness))
 	}
 	return text + reason
 }

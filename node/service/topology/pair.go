@@ -67,7 +67,7 @@ func (*pair) WhyUnfit(specs.Spec, string) string { return "" }
 func (p *pair) CheckDrainable(ctx context.Context) error {
 	peer, paired := p.Peers.Members.Peer()
 	if !paired {
-		return errors.New("this node has no peer")
+		return errors.New("this node has no partner")
 	}
 	if err := p.Peers.SyncWith(ctx, peer.Name); err != nil {
 		return fmt.Errorf("node %s does not answer: %w", peer.Name, err)

@@ -61,7 +61,7 @@ func TestPairMigratesToItsPresentPeer(t *testing.T) {
 
 func TestDrainNeedsThePeer(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
-		if err := n.Topology.Current().CheckDrainable(t.Context()); err == nil || !strings.Contains(err.Error(), "has no peer") {
+		if err := n.Topology.Current().CheckDrainable(t.Context()); err == nil || !strings.Contains(err.Error(), "has no partner") {
 			t.Errorf("a standalone node: %v", err)
 		}
 	})

@@ -116,6 +116,6 @@ func (s *Service) WarningsForAbsence() []string {
 	if roster := s.Peers.Members.Roster(); !roster.IsActive() || roster.Witness != "" || len(others) != 2 {
 		return nil
 	}
-	return []string{fmt.Sprintf("while node %s is off, nodes %s and %s have no third vote, so a failover between them needs `vmctl ha promote`; "+
+	return []string{fmt.Sprintf("while node %s is off, nodes %s and %s have no witness, so a failover between them needs `vmctl ha promote`; "+
 		"a witness would cast that vote", s.Node, others[0], others[1])}
 }

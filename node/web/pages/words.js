@@ -43,7 +43,7 @@ export const t = {
   // An unreachable host
   affected: {
     down: 'Down', may_be_down: 'May be down', failed_over: 'Failed over', startable: 'Stopped, can be started', unavailable: 'Stopped, unavailable',
-    without_replica: 'No replica', without_vote: 'No third vote',
+    without_replica: 'No replica', without_vote: 'No witness',
   },
   whatNext: 'Next', andMore: n => `and ${n} more`,
   promoteByHand: 'The page of each has the command.',
@@ -68,7 +68,7 @@ export const t = {
   },
   size: (cpus, memory) => `${count(cpus, 'CPU', 'CPUs')} · ${memory}`,
   witnessNamed: name => `Witness ${name}`,
-  modes: { none: 'No tiebreaker', fence: 'Tiebreaker: fencing device', bias: 'Tiebreaker: host' },
+  modes: { none: 'No witness', fence: 'Fencing device', bias: 'Preferred host' },
   states: { running: 'running', paused: 'paused', stopped: 'stopped', frozen: 'frozen', unknown: 'unknown' },
   replicaOf: name => `Replica of ${name}`, replicaOn: (node, state) => `Replica on ${node}: ${state}`,
   replicasHere: names => `Replicas of ${names.join(', ')}`, etcdMember: 'etcd member',
@@ -95,7 +95,7 @@ export const t = {
     'goes-on': guest => `${guest} keeps running.`,
     migrates: (guest, node) => `${guest} migrates to ${node}.`,
     unreachable: guest => `${guest} keeps running, but is unreachable.`,
-    isolated: guest => `The tiebreaker decides where ${guest} runs.`,
+    isolated: guest => `The quorum decides where ${guest} runs.`,
     pauses: guest => `${guest} pauses.`,
     halts: guest => `${guest} halts.`,
     resumes: (guest, node, time) => `${guest} resumes on ${node}${time ? ` after about ${time}` : ''}.`,
@@ -288,7 +288,7 @@ export const t = {
   outcomes: { resumed: 'resumed', booted: 'booted', stopped: 'taken over while stopped', 'not-started': 'not started' },
   after: (what, time) => `${what} after ${time}`, offset: seconds => `+${seconds} s`,
   leaseRunsOut: 'Lease expiry', voting: 'Vote', starting: 'Guest start',
-  votes: 'Votes', noVote: 'no vote: unreachable', ownVote: 'voted for the failover', thirdVote: 'Tiebreaker', operator: 'Operator',
+  votes: 'Votes', noVote: 'no vote: unreachable', ownVote: 'voted for the failover', thirdVote: 'Witness', operator: 'Operator',
   lastHeard: node => `last contact with ${node ?? 'its former host'}`,
 
   // Users and tokens
