@@ -91,7 +91,7 @@ func TestOutcomes(t *testing.T) {
 		"one of unknown size":    {func(s *Site, _ *Guest) { s.Hosts[1].Capacity.Memory = 0 }, powerA, Resumes, "", false, true},
 		"a host label":           {func(_ *Site, g *Guest) { g.HostLabels = []string{"rack=1"} }, powerA, Resumes, "lacks its host label rack=1", true, false},
 		"and in a pair":          {func(s *Site, g *Guest) { s.Grown, g.HostLabels = false, []string{"x=1"} }, powerA, Resumes, "label x=1", true, false},
-		"a vote that shuts down": {func(s *Site, _ *Guest) { s.Hosts[2].ShutDown = true }, powerA, StaysDown, "vote c was shut down", true, false},
+		"a vote that shuts down": {func(s *Site, _ *Guest) { s.Hosts[2].ShutDown = true }, powerA, StaysDown, "witness c was shut down", true, false},
 		"and then the partner":   {func(s *Site, _ *Guest) { s.Hosts[2].ShutDown = true }, powerB, Halts, "no voter would be left", true, false},
 		"etcd's only member":     {func(s *Site, _ *Guest) { s.Etcd = s.Etcd[:1] }, powerA, Resumes, "etcd would have no quorum", false, false},
 		"one file server":        {func(_ *Site, g *Guest) { g.CommonStorage = "nas has both" }, Failure{Disk, "a"}, Pauses, "nas has both", true, false},
