@@ -54,9 +54,19 @@ func Streaming(_ context.Context, g *Guest, attempt string) error {
 	return nil
 }
 
-// InTransition applies while the guest can be neither captured nor changed: it is frozen, or waits for its memory or its
-// storage. If the guest has just stopped, InTransition first waits for the cleanup.
+// InTransition applies while the guest can be neither captured nor changed: it is Unavailable, or its disks are half restored.
 func InTransition(ctx context.Context, g *Guest, attempt string) error {
+	err := Unavailable(ctx, g, attempt)
+	if now := g.State(); err == nil && now.HasHalfRestoredDisks() {
+		return refuse(g.Guest, attempt, "its disks are half restored from snapshot %s", now.LocalState().Restore.Name).
+			WithHint("Start the guest to finish that, or restore a snapshot with --discard-current.")
+	}
+	return err
+}
+
+// Unavailable applies while the guest is frozen, or waits for its memory or its storage. If the guest has just stopped,
+// Unavailable first waits for the cleanup.
+func Unavailable(ctx context.Context, g *Guest, attempt string) error {
 	if err := Frozen(ctx, g, attempt); err != nil {
 		return err
 	}

@@ -104,6 +104,9 @@ func (g *Guest) runAsSecondary(ctx context.Context) {
 	if roleCtx.Err() == nil {
 		g.Primary.RecordUnobservedQEMUExit()
 	}
+	if err := g.Restorer.finishPatches(); err != nil {
+		g.Log.Error("cannot finish a restore that was interrupted", "error", err)
+	}
 	if now := g.State(); now.LocalState().Prepared != 0 && now.Replica() == nil { // no move of the replica can have begun yet
 		if err := g.DeleteUnusedDiskFiles(); err != nil {
 			g.Log.Warn("cannot delete the files that an interrupted move of the replica has left", "error", err)

@@ -61,7 +61,7 @@ func (sta *Starter) bringUp(ctx context.Context) (*state.Machine, error) {
 	}
 	sta.primary.RecordUnobservedQEMUExit()
 	sta.primary.SaveTPMAfterUnobservedExit(ctx)
-	if err := sta.restorer.finishInterrupted(); err != nil { // the next start retries
+	if err := sta.restorer.finishInterrupted(ctx); err != nil { // the next start retries
 		sta.guest.Log.Error("cannot finish a restore that was interrupted", "error", err)
 	}
 	sta.adopter.markProbed()

@@ -69,7 +69,7 @@ func (a *Manager) buildCommandParts(g *Guest) {
 		journal: n.Journal, alarms: n.Alarms, nodeLog: n.Log, lifetime: a, isJailed: n.Platform.Jail,
 	}
 	g.Restorer = &SnapshotRestorer{
-		guest: g.Guest, lease: g.Lease, capturer: g.Primary.Capturer, runner: n.runner, platform: &n.Platform,
+		guest: g.Guest, lease: g.Lease, capturer: g.Primary.Capturer, primary: g.Primary, secondary: g.Secondary, runner: n.runner, platform: &n.Platform,
 		snapshots: n.Snapshots, agent: n.Agent, journal: n.Journal, ramDir: n.RAMDir, removedDisks: g.RemovedDisks,
 	}
 	g.Switchover = &Switchover{

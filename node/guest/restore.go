@@ -27,6 +27,8 @@ type SnapshotRestorer struct {
 	guest     *state.Guest
 	lease     leaseClient
 	capturer  pageHashSource
+	primary   qemuQuitter
+	secondary replicaExcluder
 	runner    *run.Runner
 	platform  *vm.Platform
 	snapshots *snapshot.LocalStore
@@ -46,6 +48,16 @@ type pageHashSource interface {
 	LastSnapshotPageHashes() *memory.SnapshotPageHashes
 }
 
+// qemuQuitter is what a SnapshotRestorer needs of *replication.Primary.
+type qemuQuitter interface {
+	QuitPaused(ctx context.Context, m *state.Machine)
+}
+
+// replicaExcluder is what a SnapshotRestorer needs of *replication.Secondary.
+type replicaExcluder interface {
+	ExcludeReplica(change func() error) error
+}
+
 // backupOpener is what a SnapshotRestorer needs of the Agent.
 type backupOpener interface {
 	OpenBackupStore(ctx context.Context, target string) (*snapshot.Store, error)
@@ -60,11 +72,11 @@ func (sr *SnapshotRestorer) startPending(ctx context.Context) (*state.Machine, e
 	restore := st.PendingRestore()
 	if restore == nil {
 		if st.LocalState().Restore != nil { // obsolete: another node has run the guest since
-			return nil, g.UpdateLocalState(func(p *records.LocalState) { p.Restore = nil })
+			return nil, sr.dropObsolete()
 		}
 		return nil, nil
 	}
-	if err := sr.applyDisks(*restore); err != nil {
+	if err := sr.applyDisks(ctx, *restore); err != nil {
 		return nil, err
 	}
 	if !restore.Memory {
@@ -89,18 +101,10 @@ func (sr *SnapshotRestorer) startPending(ctx context.Context) (*state.Machine, e
 
 // applyDisks installs the snapshot's spec and disks in the stopped guest. It is idempotent. For a
 // snapshot without memory, this completes the restore.
-func (sr *SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
+func (sr *SnapshotRestorer) applyDisks(ctx context.Context, restore records.PendingRestore) error {
 	g := sr.guest
 	epoch := g.State().Epoch()
-	if err := g.Ledger().Invalidate("the disks were restored from snapshot " + restore.Name); err != nil {
-		return fmt.Errorf("restore %s: %w", g.Name(), err)
-	}
-	for _, staged := range restore.Staged {
-		if err := disk.DurableReplace(staged.From, staged.To); err != nil {
-			return fmt.Errorf("restore %s: %w", g.Name(), err)
-		}
-	}
-	if err := sr.removedDisks.keepDisksLostIn(restore); err != nil {
+	if err := sr.installDisks(ctx, restore); err != nil {
 		return fmt.Errorf("restore %s: %w", g.Name(), err)
 	}
 	var replaced []string
@@ -125,6 +129,9 @@ func (sr *SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 			p.Epoch, p.From, p.SwitchedOver, p.PostCopy, p.ReplicatedSizes = epoch, nil, nil, nil, nil
 		})
 	}
+	if err == nil {
+		err = g.Ledger().EndRestore()
+	}
 	if err != nil {
 		return fmt.Errorf("restore %s: %w", g.Name(), err)
 	}
@@ -134,12 +141,21 @@ func (sr *SnapshotRestorer) applyDisks(restore records.PendingRestore) error {
 // finishInterrupted completes an interrupted snapshot restore of a guest that is meant to stay
 // stopped. Such a guest may already have the snapshot's spec while some of its disks are still the
 // old ones. Shared disks wait for the next start, because this node may have lost them to the partner meanwhile.
-func (sr *SnapshotRestorer) finishInterrupted() error {
+func (sr *SnapshotRestorer) finishInterrupted(ctx context.Context) error {
 	st := sr.guest.State()
-	if restore := st.PendingRestore(); restore != nil && !st.InPlannedStop() && !st.ShouldRun() && !sr.guest.Spec().HasSharedDisks() {
-		return sr.applyDisks(*restore)
+	restore := st.PendingRestore()
+	switch {
+	case st.LocalState().Restore == nil: // only the ledger may lag behind
+		return sr.guest.Ledger().EndRestore()
+	case restore == nil:
+		return sr.finishPatches()
+	case st.InPlannedStop() || st.ShouldRun() || sr.guest.Spec().HasSharedDisks():
+		return nil
 	}
-	return nil
+
+	ctx, cancel := context.WithTimeout(ctx, 2*settleTimeout)
+	defer cancel()
+	return sr.applyDisks(ctx, *restore)
 }
 
 // readMemory writes the snapshot's memory to file. It returns whether the guest was running, the
@@ -266,7 +282,17 @@ func removeIfExists(path string) error {
 // this node. A running guest is killed first. A stopped guest stays stopped if the snapshot has no
 // memory.
 func (sr *SnapshotRestorer) Restore(ctx context.Context, restore records.PendingRestore) error {
+	return sr.RestoreDifferences(ctx, restore, nil)
+}
+
+// errStartedMeanwhile refuses a restore whose differences may be incomplete.
+var errStartedMeanwhile = errors.New("the guest has started or stopped meanwhile, so nothing was restored; try again")
+
+// RestoreDifferences is Restore for a restore that may have Differences. They were found while the guest was paused in that
+// QEMU, or was stopped if it is nil.
+func (sr *SnapshotRestorer) RestoreDifferences(ctx context.Context, restore records.PendingRestore, paused *state.Machine) error {
 	g := sr.guest
+	hasDifferences := len(restore.Differences) > 0
 	if !g.IsOwner() || g.IsRemoved() { // nobody would confirm that the replica is outdated
 		return errNotOwned(g, "restore")
 	}
@@ -283,10 +309,19 @@ func (sr *SnapshotRestorer) Restore(ctx context.Context, restore records.Pending
 		if err := sr.lease.outdateReplica(ctx); err != nil {
 			return err
 		}
+		if m == nil {
+			restore.Stage = records.RestoreOutdated
+		}
 	}
 	checkOwner := func(st state.State) error {
 		if !st.IsOwner() || st.Removed() {
 			return fmt.Errorf("node %s owns the guest now", st.OwnerName())
+		}
+		if hasDifferences && (st.Machine() != paused || st.Starting()) {
+			return errStartedMeanwhile
+		}
+		if st.HasHalfRestoredDisks() { // they stay so until this restore has replaced them
+			restore.Stage = records.RestoreInstalling
 		}
 		restore.Epoch = st.Epoch()
 		return nil
@@ -301,6 +336,9 @@ func (sr *SnapshotRestorer) Restore(ctx context.Context, restore records.Pending
 		// The restore is committed. If the planned stop ended before the exit is handled, the guest would stay off.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), StartTimeout)
 		defer cancel()
+		if hasDifferences {
+			sr.quit(ctx, m)
+		}
 		if err := m.Kill(ctx); err != nil {
 			return err
 		}
@@ -311,7 +349,25 @@ func (sr *SnapshotRestorer) Restore(ctx context.Context, restore records.Pending
 	if restore.Memory || g.ShouldRun() {
 		return nil // the guest's goroutine finishes the restore
 	}
-	return sr.applyDisks(restore)
+
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), StartTimeout)
+	defer cancel()
+	return sr.applyDisks(ctx, restore)
+}
+
+// quitTimeout is how long a paused QEMU may take to exit before it is killed.
+const quitTimeout = 5 * time.Second
+
+// quit gives QEMU the chance of a clean exit. After a kill, the next resync would compare the whole activity log, and a verification all data.
+func (sr *SnapshotRestorer) quit(ctx context.Context, m *state.Machine) {
+	ctx, cancel := context.WithTimeout(ctx, quitTimeout)
+	defer cancel()
+
+	sr.primary.QuitPaused(ctx, m)
+	select {
+	case <-m.Done():
+	case <-ctx.Done():
+	}
 }
 
 // resume loads the snapshot's memory into a new QEMU process. The snapshot's disks must already be

@@ -160,6 +160,10 @@ func (mv Move) Apply(local *records.LocalState) {
 	restore.Staged = mapped(restore.Staged, func(d records.StagedDisk) records.StagedDisk {
 		return records.StagedDisk{From: mv.Path(d.From), To: mv.Path(d.To)}
 	})
+	restore.Patches = mapped(restore.Patches, func(p records.DiskPatch) records.DiskPatch {
+		p.From, p.To = mv.Path(p.From), mv.Path(p.To)
+		return p
+	})
 	local.Restore = &restore
 }
 

@@ -4,6 +4,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"vmctl/node/replication/ledger"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
@@ -53,7 +54,7 @@ type PendingRestore struct {
 	Name     string          `msgpack:"name"`                         // the snapshot's display name
 	Epoch    uint64          `msgpack:"epoch"`                        // this node's epoch as owner; a later epoch invalidates the restore
 	Spec     specs.Spec      `msgpack:"spec"`                         // the guest's spec after the restore
-	Disks    []RelocatedDisk `msgpack:"disks"`                        // the snapshot's disks, already written to their own files
+	Disks    []RelocatedDisk `msgpack:"disks"`                        // the files that hold the snapshot's disks afterwards
 	Old      []string        `msgpack:"old"`                          // previous disk files, deleted afterwards
 	Memory   bool            `msgpack:"memory"`
 	// Staged lists files that are renamed to their paths in Disks once the guest has stopped.
@@ -62,6 +63,13 @@ type PendingRestore struct {
 	Displaced []RelocatedDisk `msgpack:"displaced,omitempty" json:",omitempty"`
 	// DiskIDs becomes Guest.DiskIDs.
 	DiskIDs map[string]string `msgpack:"disk_ids,omitempty" json:",omitempty"`
+	// Patches lists the disks that are restored in place, until that is done.
+	Patches []DiskPatch `msgpack:"patches,omitempty" json:",omitempty"`
+	// Differences holds where the disks may differ from the snapshot. Any disk without an entry may differ everywhere.
+	Differences ledger.EncodedChunksByDisk `msgpack:"differences,omitempty" json:"-"`
+	// Equal names the local disks for which the snapshot can be the base of the next one.
+	Equal []string     `msgpack:"equal,omitempty" json:",omitempty"`
+	Stage RestoreStage `msgpack:"stage,omitempty" json:",omitempty"`
 }
 
 // StagedDisk is a complete file that is to be renamed over a disk.
@@ -87,6 +95,7 @@ func (r PendingRestore) SwitchToRestoredDisks(local *LocalState) {
 	local.Unused = append(local.Unused[:len(local.Unused):len(local.Unused)], r.Old...)
 	// The staged and displaced files have their final names by now. A later restore may reuse their former names.
 	r.Staged, r.Displaced = nil, nil
+	r.Patches, r.Differences, r.Stage = nil, nil, RestoreInstalled
 	if !r.Memory {
 		local.Restore = nil
 	} else if local.Restore != nil {

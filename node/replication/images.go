@@ -47,8 +47,13 @@ func queryDiskSizes(ctx context.Context, m *state.Machine) ([]records.DiskSize, 
 	return sizes, nil
 }
 
+var errHalfRestored = errors.New("the disks are half restored from a snapshot; start the guest to finish that")
+
 // imageSizes returns the sizes of disks of a stopped guest.
 func (s *localImages) imageSizes(ctx context.Context, disks []specs.Disk) (sizes []records.DiskSize, _ error) {
+	if now := s.guest.State(); now.HasHalfRestoredDisks() { // every copy of the disks begins here
+		return nil, errHalfRestored
+	}
 	ctx, cancel := context.WithTimeout(ctx, resizeTimeout)
 	defer cancel()
 	for _, d := range disks {

@@ -86,6 +86,13 @@ func (s *Secondary) Run(ctx context.Context) {
 	}
 }
 
+// ExcludeReplica runs a change of this node's disks, which do not become a replica meanwhile.
+func (s *Secondary) ExcludeReplica(change func() error) error {
+	s.replicaMu.Lock()
+	defer s.replicaMu.Unlock()
+	return change()
+}
+
 // standBy does the little that a bystander must do, and waits for a change. It needs no further goroutines.
 func (s *Secondary) standBy(ctx context.Context) {
 	s.Diverged.isKnownEmpty.Store(false)

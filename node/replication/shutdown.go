@@ -66,6 +66,14 @@ func (s *shutdownDelayer) finishShutdown(ctx context.Context, m *state.Machine) 
 	if err := s.tpm.saveTPM(ctx, m); err != nil && ctx.Err() == nil {
 		s.tpm.reportUnsavedTPM(err)
 	}
+	s.quit(ctx, m)
+}
+
+// QuitPaused asks the QEMU of a guest that will never continue to exit. Unlike a kill, that leaves the ledger exact.
+func (s *Primary) QuitPaused(ctx context.Context, m *state.Machine) { s.shutdown.quit(ctx, m) }
+
+// quit ends a QEMU that writes no more.
+func (s *shutdownDelayer) quit(ctx context.Context, m *state.Machine) {
 	s.pauseMu.Lock()
 	defer s.pauseMu.Unlock()
 	if s.guest.State().Protector() == nil {
@@ -75,7 +83,7 @@ func (s *shutdownDelayer) finishShutdown(ctx context.Context, m *state.Machine) 
 		}
 	}
 	if err := m.Quit(ctx); err != nil && ctx.Err() == nil {
-		s.guest.Log.Error("cannot quit the QEMU of a guest that has shut down", "error", err)
+		s.guest.Log.Error("cannot quit the QEMU of a guest that has stopped", "error", err)
 	}
 }
 

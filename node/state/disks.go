@@ -232,6 +232,11 @@ func (g *Guest) DeleteUnusedDiskFiles() (err error) {
 			restoreFiles = append(restoreFiles, staged.From)
 		}
 	}
+	if needsPatches := st.PendingRestore() != nil || st.local.HasUnfinishedPatches(); needsPatches && !st.removed {
+		for _, patch := range st.local.Restore.Patches {
+			restoreFiles = append(restoreFiles, patch.From)
+		}
+	}
 	for _, path := range unused {
 		if slices.Contains(restoreFiles, path) {
 			continue

@@ -178,6 +178,12 @@ func (s *State) PendingRestore() *records.PendingRestore {
 	return nil
 }
 
+// HasHalfRestoredDisks reports whether this node's disks may be a mix of a snapshot and their former content.
+func (s *State) HasHalfRestoredDisks() bool {
+	restore := s.PendingRestore()
+	return s.local.HasUnfinishedPatches() || (restore != nil && restore.Stage == records.RestoreInstalling)
+}
+
 // OwnerName returns the name of the guest's owner for display.
 func (s *State) OwnerName() string {
 	if s.owner == "" {

@@ -142,7 +142,7 @@ func (l *Ledger) ChangedSinceSnapshot(snapshotID, disk string) (changed DiskChun
 	l.checkSeals()
 	l.fold()
 	i := l.find(snapshotID)
-	if i < 0 || l.Lossy {
+	if i < 0 || l.Lossy || l.State == restoring {
 		return DiskChunkBitmap{}, false
 	}
 	changed, known = l.snapshots[i].changed[disk]
@@ -180,7 +180,7 @@ func (l *Ledger) exportChanges(wanted func(id string) bool, also ChunksByDisk) (
 			changed.union(disk, set)
 			changed.union(disk, also[disk])
 		}
-		all = append(all, BlocksChangedSinceSnapshot{s.id, changed.encode(), s.isPoint})
+		all = append(all, BlocksChangedSinceSnapshot{s.id, changed.Encode(), s.isPoint})
 	}
 	return all
 }
@@ -188,7 +188,7 @@ func (l *Ledger) exportChanges(wanted func(id string) bool, also ChunksByDisk) (
 // importChanges adds snapshots that are not tracked yet. The caller holds mu.
 func (l *Ledger) importChanges(all []BlocksChangedSinceSnapshot) error {
 	for _, c := range all {
-		changed, err := c.Changed.decode()
+		changed, err := c.Changed.Decode()
 		if err != nil {
 			return err
 		}

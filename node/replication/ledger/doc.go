@@ -18,4 +18,6 @@
 //   - A ledger that cannot be stored is removed. A missing ledger means that everything differs.
 //   - A copy differs from a tracked snapshot only in that snapshot's changed chunks, unless the
 //     copy is lossy.
+//   - A restore is stored in all maps before it changes an image. If anything else uses the images
+//     before that restore has ended, the ledger is invalidated.
 package ledger

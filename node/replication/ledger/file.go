@@ -101,10 +101,10 @@ func (l *Ledger) decode(raw []byte) (err error) {
 			l.disks[disk] = e
 		}
 	}
-	if l.outOfSync, err = r.OutOfSync.decode(); err != nil {
+	if l.outOfSync, err = r.OutOfSync.Decode(); err != nil {
 		return err
 	}
-	if l.unconfirmed, err = r.Unconfirmed.decode(); err != nil {
+	if l.unconfirmed, err = r.Unconfirmed.Decode(); err != nil {
 		return err
 	}
 	return l.importChanges(r.Snapshots)
@@ -120,7 +120,7 @@ func (l *Ledger) encode(promoted bool) ([]byte, error) {
 		l.promoted, l.Replica = false, false
 	}
 	l.Saved = time.Now().UnixNano()
-	r := record{l.opts.Guest, l.header, l.disks, l.outOfSync.encode(), l.unconfirmed.encode(), l.exportChanges(nil, nil)}
+	r := record{l.opts.Guest, l.header, l.disks, l.outOfSync.Encode(), l.unconfirmed.Encode(), l.exportChanges(nil, nil)}
 	mayBeAltered := l.Alteration != 0 || l.Crash != 0 || l.MayBeEdited
 	if l.Generation == "" && l.Proposed == "" && len(r.Snapshots) == 0 && !mayBeAltered {
 		return nil, nil

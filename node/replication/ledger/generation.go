@@ -26,7 +26,7 @@ func (l *Ledger) ReplicaResyncState() *ReplicaResyncState {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.fold()
-	return &ReplicaResyncState{l.Generation, l.Proposed, l.Lossy, l.Unverified, l.Reason, l.outOfSync.encode(), l.unconfirmed.encode(), l.snapshotIDs()}
+	return &ReplicaResyncState{l.Generation, l.Proposed, l.Lossy, l.Unverified, l.Reason, l.outOfSync.Encode(), l.unconfirmed.Encode(), l.snapshotIDs()}
 }
 
 // ReplicaComparison is the result of comparing the owner's ledger with the replica's.
@@ -60,8 +60,8 @@ func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaCompa
 	if m.FullResyncReason = l.Reason; m.FullResyncReason == "" && r.Reason != "" {
 		m.FullResyncReason = "on the replica's host, " + r.Reason
 	}
-	theirs, theirsErr := r.OutOfSync.decode()
-	unconfirmed, unconfirmedErr := r.Unconfirmed.decode()
+	theirs, theirsErr := r.OutOfSync.Decode()
+	unconfirmed, unconfirmedErr := r.Unconfirmed.Decode()
 	for _, id := range []string{l.Generation, l.Proposed} {
 		if id != "" && (id == r.Generation || id == r.Proposed) && errors.Join(theirsErr, unconfirmedErr) == nil {
 			m.Generation = id
@@ -177,7 +177,7 @@ func (l *Ledger) ProposeGeneration(generation string, outOfSync ChunksByDisk, re
 	isListed := func(id string) bool { return slices.Contains(snapshotIDs, id) }
 	p := &DataGenerationProposal{Generation: generation, Snapshots: l.exportChanges(isListed, outOfSync)}
 	if replicaLostWrites {
-		p.Lost = l.unconfirmed.encode()
+		p.Lost = l.unconfirmed.Encode()
 	}
 	return p
 }
@@ -186,7 +186,7 @@ func (l *Ledger) ProposeGeneration(generation string, outOfSync ChunksByDisk, re
 // replica's ledger. Call it after applying the writes that precede the proposal in the replication
 // stream, and before any later write.
 func (l *Ledger) MergeProposedChangedBlocks(p *DataGenerationProposal) error {
-	lost, err := p.Lost.decode()
+	lost, err := p.Lost.Decode()
 	if err != nil {
 		return err
 	}

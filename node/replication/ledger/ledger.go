@@ -47,6 +47,7 @@ const (
 	idle      state = "idle"      // nothing writes; a new ctime reveals an outside change
 	running   state = "running"   // QEMU writes
 	receiving state = "receiving" // the replication receiver writes
+	restoring state = "restoring" // a restore writes to the images, or replaces them
 )
 
 // Ledger is the resync metadata of one copy of a guest's disks. It is safe for concurrent use.
@@ -112,6 +113,9 @@ func open(opts Options, m mutant) *Ledger {
 	}
 	if l.State == receiving {
 		l.Lossy, l.Unverified = m != trustPageCache, true
+	}
+	if l.State == restoring {
+		l.Unverified = true
 	}
 	return l
 }
@@ -227,6 +231,7 @@ func (l *Ledger) fold() {
 func (l *Ledger) SetDiskSizes(sizes map[string]int64) ChunksByDisk {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.abandonRestore()
 	l.checkSeals()
 	l.Edited, l.BeforeEdit = false, nil
 	for disk, e := range l.disks {
@@ -260,6 +265,7 @@ func (l *Ledger) RecordQEMUStart() error {
 		return err
 	}
 	return l.update(func() bool {
+		l.abandonRestore()
 		l.State, l.Boot, l.LogID, l.exact, l.Replica = running, l.opts.BootID, "", false, l.promoted
 		l.EditFollowsCrash = false
 		return !l.promoted && l.mutant != runSealed
@@ -351,6 +357,7 @@ func (l *Ledger) BeginReplicaWrites() (tampered bool, err error) {
 		return false, err
 	}
 	err = l.update(func() bool {
+		l.abandonRestore()
 		tampered = l.checkSeals()
 		store := tampered || l.State != receiving || !l.Replica || l.promoted || l.Boot != l.opts.BootID
 		l.State, l.Boot, l.Replica, l.promoted = receiving, l.opts.BootID, true, false

@@ -91,6 +91,9 @@ func (l *Ledger) InvalidateModifiedImages() {
 }
 
 func (l *Ledger) checkSeals() (tampered bool) {
+	if l.State == restoring {
+		return false
+	}
 	for disk, e := range l.disks {
 		switch now := l.stat(disk); {
 		case now.File == "" && l.opts.IsRemoved != nil && l.opts.IsRemoved(disk):

@@ -43,7 +43,7 @@ func (l *Ledger) BeginSeed(disks []string, target *ReplicaResyncState) (id strin
 	if !isSeeded {
 		return id, nil
 	}
-	theirs, _ := target.OutOfSync.decode()
+	theirs, _ := target.OutOfSync.Decode()
 	differing = ChunksByDisk{}
 	for disk, set := range changed {
 		if more, known := theirs[disk]; known {

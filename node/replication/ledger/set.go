@@ -90,6 +90,23 @@ func (s DiskChunkBitmap) Clone() (clone DiskChunkBitmap) {
 	return clone
 }
 
+// Without returns the chunks that another set lacks.
+func (s DiskChunkBitmap) Without(other DiskChunkBitmap) DiskChunkBitmap {
+	left := DiskChunkBitmap{regions: map[int64]*region{}}
+	for index, from := range s.regions {
+		r := *from
+		if taken := other.regions[index]; taken != nil {
+			for i, word := range taken {
+				r[i] &^= word
+			}
+		}
+		if r != (region{}) {
+			left.regions[index] = &r
+		}
+	}
+	return left
+}
+
 // Empty reports whether the set has no chunk.
 func (s DiskChunkBitmap) Empty() bool { return len(s.regions) == 0 }
 
@@ -103,6 +120,9 @@ func (s DiskChunkBitmap) ByteRanges(size int64) iter.Seq[sparse.Range] {
 		}
 	}
 }
+
+// Ranges returns ByteRanges as a list.
+func (s DiskChunkBitmap) Ranges(size int64) sparse.Ranges { return slices.Collect(s.ByteRanges(size)) }
 
 // runs yields the maximal runs of chunk numbers in ascending order.
 func (s DiskChunkBitmap) runs(yield func(first, end int64) bool) {
@@ -201,7 +221,14 @@ type EncodedChunksByDisk map[string][]byte
 // fit into a 4 MiB frame.
 const maxEncoded = 512 << 10
 
-func (m ChunksByDisk) encode() EncodedChunksByDisk {
+// Coarsened returns the sets with the chunks that their encoding may add.
+func (m ChunksByDisk) Coarsened() ChunksByDisk {
+	coarse, _ := m.Encode().Decode() // its own encoding is well-formed
+	return coarse
+}
+
+// Encode returns the stored form of the sets. Very scattered ones gain chunks.
+func (m ChunksByDisk) Encode() EncodedChunksByDisk {
 	encoded := EncodedChunksByDisk{}
 	for disk, s := range m {
 		encoded[disk] = s.encode(maxEncoded / len(m))
@@ -209,7 +236,8 @@ func (m ChunksByDisk) encode() EncodedChunksByDisk {
 	return encoded
 }
 
-func (e EncodedChunksByDisk) decode() (ChunksByDisk, error) {
+// Decode is the inverse of Encode.
+func (e EncodedChunksByDisk) Decode() (ChunksByDisk, error) {
 	m := ChunksByDisk{}
 	for disk, raw := range e {
 		s, err := decodeSet(raw)

@@ -27,6 +27,7 @@ type site struct {
 	isHomeLost  bool // the operation's preparation has cut the power of the whole first site
 	// hasIntervened is set once the user has done what the manual asks for after an interruption.
 	hasIntervened bool
+	hasLaterData  bool // see writeLaterData
 }
 
 // view is what the nodes report about a site that has come to rest.
@@ -191,9 +192,14 @@ func checkProtection(v api.VM) error {
 // bootData is at the start of each guest's first disk.
 var bootData = bytes.Repeat([]byte("the guest's data"), 256)
 
+// laterData is what writeLaterData writes after a snapshot.
+var laterData = bytes.Repeat([]byte("a later write"), 256)
+
+const laterOffset = 512 << 10
+
 var (
 	uuidPattern   = regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
-	temporaryFile = regexp.MustCompile(`\.(tmp|new|part|partial)\b`)
+	temporaryFile = regexp.MustCompile(`\.(tmp|new|part|partial|patch)\b`)
 )
 
 // filesOf lists the files and directories that a host has of guests, and its temporary files.
@@ -261,6 +267,10 @@ func (s *site) checkDisks(guest api.VM, f facts) error {
 		}
 		if i == 0 && !bytes.HasPrefix(content, bootData) {
 			return fmt.Errorf("%s has lost the data of %s", guest.Name, d.Name)
+		}
+		wantsLaterData := s.hasLaterData && len(guest.Disks) > 1
+		if i == 0 && bytes.HasPrefix(content[laterOffset:], laterData) != wantsLaterData {
+			return fmt.Errorf("the operation is half done: the content of %s does not fit the %d disks of %s", d.Name, len(guest.Disks), guest.Name)
 		}
 		if !s.hasEqualReplica(guest, d.Name, content) {
 			return fmt.Errorf("the replica of %s differs in %s", guest.Name, d.Name)

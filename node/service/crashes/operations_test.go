@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -91,6 +92,10 @@ var commands = []operation{
 
 	{name: "snapshot", request: snapshot},
 	{name: "restore", guest: stoppedGuestWithDisk, prepare: []step{snapshot, addDisk}, request: restore, changes: facts{"web/data": ""}},
+	{
+		name: "restore-changed", guest: stoppedGuestWithDisk, prepare: []step{snapshot, writeLaterData, addDisk, rest}, request: restore,
+		changes: facts{"web/data": ""},
+	},
 	{name: "restore-running", level: specs.ProtectResume, prepare: []step{snapshot}, request: restore, withoutFailover: true},
 	{name: "clone", guest: stoppedGuestWithDisk, copies: true, request: cloneTo("", false)},
 	{name: "clone-elsewhere", guest: stoppedGuest, copies: true, request: cloneTo("b", true), changes: facts{"copy/owner": "b", "copy/run": yes}},
@@ -134,6 +139,25 @@ func writeBootData(ctx context.Context, s *site) error {
 	}
 	defer image.Close()
 	return errorOf(image.Write(bootData))
+}
+
+// writeLaterData stands in for a write of the guest, which the ledger tracks. Its disk must have it as long as it has the disk data.
+func writeLaterData(_ context.Context, s *site) error {
+	g, err := s.A.Guests.Lookup(sweptGuest)
+	if err != nil {
+		return err
+	}
+	d := g.Spec().Disks[0]
+	image, err := os.OpenFile(g.DiskFile(d).Path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer image.Close()
+
+	s.hasLaterData = true
+	g.Ledger().RecordUnreplicatedWrite(d.Name, laterOffset, int64(len(laterData)))
+	_, err = image.WriteAt(laterData, laterOffset)
+	return errors.Join(err, g.Ledger().UpdateImageFingerprint(d.Name))
 }
 
 func remove(ctx context.Context, s *site) error {

@@ -307,7 +307,7 @@ func TestSpecGate(t *testing.T) {
 	gate[*specScene]{
 		primitives: []string{
 			// These give a guest its spec. The records that are updated in place are all named r.
-			"r.Spec=", "r.Spec.Name=", "r.SetSpec", "storeSpec", "Restorer.Restore", "NewGuestAtEpoch", "NewGuestFromFiles",
+			"r.Spec=", "r.Spec.Name=", "r.SetSpec", "storeSpec", "Restorer.Restore", "Restorer.RestoreDifferences", "NewGuestAtEpoch", "NewGuestFromFiles",
 			// These are the gate and its checks, of which there must be no copies.
 			"Proposal", "CheckClusterConstraints", "CheckAddresses", "CheckRestoredAddresses", "CheckMACs", "sharedIPs", "checkLockedDisksStay",
 		},

@@ -149,13 +149,13 @@ func TestStoppingAGuest(t *testing.T) {
 			"node/guest.KillIfStopping":              "its callers are listed",
 			"node/service/guests.Power.awaitStarted": "the guest's start has failed",
 
-			"node/service/guests.Remover.endShutdown":    "vm rm --force orders the kill",
-			"node/service/guests.Remover.stopForRemoval": "vm rm --force orders the kill",
-			"node/service/migration.Drainer.powerOff":    "the time of the cluster's shutdown has run out",
-			"node/guest.SnapshotRestorer.Restore":        "the restore replaces all that the guest could save",
-			"node/service/dr.worker.followClaim":         "the other site has promoted the guest, which must not run twice",
-			"node/guest.exitHandler.handlePanic":         "the guest's kernel has crashed",
-			"node/guest.exitHandler.watchForHang":        "the operator has set a hang timeout, and the guest does not use its disks",
+			"node/service/guests.Remover.endShutdown":        "vm rm --force orders the kill",
+			"node/service/guests.Remover.stopForRemoval":     "vm rm --force orders the kill",
+			"node/service/migration.Drainer.powerOff":        "the time of the cluster's shutdown has run out",
+			"node/guest.SnapshotRestorer.RestoreDifferences": "the restore replaces all that the guest could save",
+			"node/service/dr.worker.followClaim":             "the other site has promoted the guest, which must not run twice",
+			"node/guest.exitHandler.handlePanic":             "the guest's kernel has crashed",
+			"node/guest.exitHandler.watchForHang":            "the operator has set a hang timeout, and the guest does not use its disks",
 		},
 	}.run(t)
 }

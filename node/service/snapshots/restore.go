@@ -18,6 +18,7 @@ import (
 	"vmctl/node/service/guests"
 	"vmctl/node/service/hardware"
 	"vmctl/node/service/storage"
+	"vmctl/node/state"
 	"vmctl/snapshot"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
@@ -45,7 +46,7 @@ func NewRestorer(snapshots *Service, pools *pool.Manager, hardware *hardware.Ser
 func (r *Restorer) RestoreSnapshot(ctx context.Context, vmName, snapshotName string, options api.RestoreOptions,
 	progress func(api.SnapshotProgress),
 ) (api.SnapshotProgress, error) {
-	return r.restoreUnless(ctx, vmName, snapshotName, options, progress, guest.Locked, guest.InTransition)
+	return r.restoreUnless(ctx, vmName, snapshotName, options, progress, guest.Locked, guest.Unavailable)
 }
 
 // restoreUnless reverts a guest unless one of the conflicts applies.
@@ -94,15 +95,23 @@ func (r *Restorer) revert(ctx context.Context, j *revertJob) error {
 		j.progress(*work)
 	}
 
+	defer r.cleanUp(ctx, j)
 	if !j.options.DiscardCurrent {
-		defer r.cleanUp(ctx, j)
 		err = r.beginSaving(ctx, j)
 		if err != nil {
 			return snapshotError("restore "+g.Name(), err)
 		}
 	}
 
-	to, err := planDisks(g, j.snap.Snapshot, j.target.Spec, j.leaving)
+	j.snap, err = r.snapshots.fetch(ctx, j.snap)
+	if err != nil {
+		return snapshotError("restore "+g.Name(), err)
+	}
+	known, err := r.estimateDifferences(ctx, j)
+	if err != nil {
+		return snapshotError("restore "+g.Name(), err)
+	}
+	to, err := planDisks(g, j.snap.Snapshot, j.target.Spec, j.leaving, known)
 	if err != nil {
 		return snapshotError("restore "+g.Name(), err)
 	}
@@ -110,10 +119,6 @@ func (r *Restorer) revert(ctx context.Context, j *revertJob) error {
 		if err := r.checkRestoreSpace(g, dir, to.spaceNeeded(dir, j.target), j.options.Force); err != nil {
 			return err
 		}
-	}
-	j.snap, err = r.snapshots.fetch(ctx, j.snap)
-	if err != nil {
-		return snapshotError("restore "+g.Name(), err)
 	}
 
 	err = r.restore(ctx, j, to)
@@ -127,7 +132,7 @@ func (r *Restorer) revert(ctx context.Context, j *revertJob) error {
 	if j.resumes || g.ShouldRun() {
 		work.Phase = api.SnapshotStarting
 		j.progress(*work)
-		err = j.op.Step(ctx, func() error { return r.startRestored(ctx, g, j.resumes, work) })
+		err = j.op.Step(ctx, func() error { return r.startRestored(ctx, g, to.startTimeout(), j.resumes, work) })
 		if err != nil {
 			return err
 		}
@@ -179,14 +184,14 @@ func (r *Restorer) prepare(ctx context.Context, j *revertJob) (err error) {
 }
 
 // startRestored starts the guest, unless a user has stopped it since the restore began. It must be called within a step.
-func (r *Restorer) startRestored(ctx context.Context, g *guest.Guest, resumes bool, work *api.SnapshotProgress) error {
+func (r *Restorer) startRestored(ctx context.Context, g *guest.Guest, timeout time.Duration, resumes bool, work *api.SnapshotProgress) error {
 	wanted := g.ShouldRun()
 	if !wanted && !g.OwnedOperations().Starts(operation.Restore) {
 		work.Warnings = append(work.Warnings, fmt.Sprintf("the guest was stopped during the restore; start it with `vmctl vm start %s`", g.Name()))
 		return nil
 	}
 
-	err := r.power.StartGuest(ctx, g, wanted)
+	err := r.power.StartGuestWithin(ctx, g, wanted, timeout)
 	if err != nil {
 		return err
 	}
@@ -212,7 +217,7 @@ func (r *Restorer) checkRestoreSpace(g *guest.Guest, dir string, need int64, for
 		WithHint("Free some space, or use --force to try anyway.")
 }
 
-// restore writes the snapshot's disks next to the guest's current disks, saves the guest's state, and switches the guest over.
+// restore writes the snapshot's disks, or their patches, next to the guest's current disks, saves the guest's state, and switches the guest over.
 func (r *Restorer) restore(ctx context.Context, j *revertJob, to diskPlan) error {
 	g, snap, work := j.guest, j.snap, j.work
 	plan := to.plan
@@ -223,7 +228,7 @@ func (r *Restorer) restore(ctx context.Context, j *revertJob, to diskPlan) error
 		for _, dir := range to.directories() {
 			defer watchSpace(ctx, dir, cancel)()
 		}
-		if err := r.writeDisks(ctx, g.ID, snap, to.raw, work, j.progress); err != nil {
+		if err := r.writeDisks(ctx, g.ID, snap, to, work, j.progress); err != nil {
 			return causeOr(ctx, err)
 		}
 		if err := to.finish(ctx, disk.QEMUImg{Path: r.hardware.Host.QEMUImg}); err != nil {
@@ -232,7 +237,7 @@ func (r *Restorer) restore(ctx context.Context, j *revertJob, to diskPlan) error
 		work.Warnings = append(work.Warnings, to.warnings...)
 
 		if j.options.DiscardCurrent {
-			return g.Step(func() error { return r.switchOver(ctx, j, plan) })
+			return g.Step(func() error { return r.switchOver(ctx, j, to, plan) })
 		}
 
 		saved, err := r.savePreviousState(ctx, j)
@@ -245,15 +250,15 @@ func (r *Restorer) restore(ctx context.Context, j *revertJob, to diskPlan) error
 			if err := saved.checkIsComplete(ctx, g); err != nil {
 				return err
 			}
-			return r.switchOver(ctx, j, plan)
+			return r.switchOver(ctx, j, to, plan)
 		})
 	})
 }
 
 // switchOver commits a restore, unless another guest has taken its addresses or memory while the disks were written. It must be called within a step.
-func (r *Restorer) switchOver(ctx context.Context, j *revertJob, plan records.PendingRestore) error {
+func (r *Restorer) switchOver(ctx context.Context, j *revertJob, to diskPlan, plan records.PendingRestore) error {
 	g := j.guest
-	err := g.RefuseIf(ctx, "restore", guest.InTransition)
+	err := g.RefuseIf(ctx, "restore", guest.Unavailable)
 	if err != nil {
 		return err
 	}
@@ -264,7 +269,15 @@ func (r *Restorer) switchOver(ctx context.Context, j *revertJob, plan records.Pe
 			return err
 		}
 	}
-	return g.Restorer.Restore(ctx, plan)
+
+	var paused *state.Machine
+	if len(to.known.chunks) > 0 {
+		paused, err = r.completeDifferences(ctx, j, to, &plan)
+		if err != nil {
+			return causeOr(ctx, err)
+		}
+	}
+	return g.Restorer.RestoreDifferences(ctx, plan, paused)
 }
 
 // RollBackCrashedGuest resumes a crashed guest from its newest snapshot with memory. If takenBefore

@@ -24,10 +24,12 @@ import (
 // diskPlan holds the files to which a restore writes a snapshot's disks. A disk that the guest
 // still has keeps its directory and format. A disk outside the guest's directory also keeps its
 // file name: the restore writes a temporary file and renames it over the disk once the guest is
-// stopped.
+// stopped. A raw file that differs little gets a patch instead.
 type diskPlan struct {
-	plan      records.PendingRestore  // only what concerns the spec and the disks is set
-	raw       []records.RelocatedDisk // raw files that the snapshot is written to
+	plan      records.PendingRestore // only what concerns the spec and the disks is set
+	known     differences
+	rewritten []snapshot.Disk         // the disks without a patch
+	raw       []records.RelocatedDisk // raw files that those are written to
 	converted []vm.DiskFile           // the same files after format conversion
 	retain    []string                // files supplied by the user (path=) whose old content must be preserved
 	warnings  []string
@@ -35,7 +37,8 @@ type diskPlan struct {
 
 // planDisks decides where the disks of a snapshot are restored. restored is the spec that the guest gets, and leaving are the
 // disks that it loses.
-func planDisks(g *guest.Guest, snap snapshot.Snapshot, restored specs.Spec, leaving []specs.Disk) (p diskPlan, err error) {
+func planDisks(g *guest.Guest, snap snapshot.Snapshot, restored specs.Spec, leaving []specs.Disk, known differences) (p diskPlan, err error) {
+	p.known = known
 	current := withoutDisks(g.Spec(), leaving)
 	p.plan.Spec, p.plan.DiskIDs = restored, snap.DiskIDs
 	p.plan.Spec.Disks = slices.Clone(p.plan.Spec.Disks)
@@ -51,7 +54,15 @@ func planDisks(g *guest.Guest, snap snapshot.Snapshot, restored specs.Spec, leav
 				d.Name, specs.LocalPool, current.Name, d.Name, was.Pool))
 		}
 		written := final
-		if filepath.Dir(final.Path) == g.Layout.DisksDir() {
+		isEqual := !diskSpec.IsShared()
+		isPatched := at >= 0 && current.Disks[at].Preallocate == diskSpec.Preallocate &&
+			known.isWorthPatching(d, final, snap.Bytes) && disk.CanPatch(final.Path, d.Size)
+		if isPatched {
+			target := disk.FollowSymlinks(final.Path)
+			patch := records.DiskPatch{Name: d.Name, From: disk.UnusedPath(target + ".patch"), To: target, Size: d.Size, Preallocate: diskSpec.Preallocate}
+			p.plan.Patches = append(p.plan.Patches, patch)
+			replaced[final.Path] = true
+		} else if filepath.Dir(final.Path) == g.Layout.DisksDir() {
 			final.Path = p.unusedPath(g.Layout.DisksDir(), d.Name, final.Format)
 			written = final
 		} else {
@@ -64,9 +75,11 @@ func planDisks(g *guest.Guest, snap snapshot.Snapshot, restored specs.Spec, leav
 				if err := disk.CheckDeviceUnused(target); err != nil {
 					return p, err
 				}
-				if size, err := disk.RawSize(target); err != nil || size < d.Size {
+				size, err := disk.RawSize(target)
+				if err != nil || size < d.Size {
 					return p, cmp.Or(err, fmt.Errorf("the device %s is smaller than disk %s in the snapshot", target, d.Name))
 				}
+				isEqual = size == d.Size // the rest of a device keeps its content
 				written.Path = p.unusedPath(g.Layout.DisksDir(), d.Name+"-restoring", specs.FormatRaw)
 			}
 			p.plan.Staged = append(p.plan.Staged, records.StagedDisk{From: written.Path, To: target})
@@ -85,12 +98,20 @@ func planDisks(g *guest.Guest, snap snapshot.Snapshot, restored specs.Spec, leav
 				p.retain = append(p.retain, disk.FollowSymlinks(final.Path))
 			}
 		}
+		p.plan.Disks = append(p.plan.Disks, records.RelocatedDisk{Name: d.Name, Path: final.Path, Format: final.Format})
+		if isEqual {
+			p.plan.Equal = append(p.plan.Equal, d.Name)
+		}
+		if isPatched {
+			continue
+		}
+
 		raw := records.RelocatedDisk{Name: d.Name, Path: written.Path, Format: specs.FormatRaw}
 		if written.Format != specs.FormatRaw {
 			raw.Path = disk.UnusedPath(written.Path + ".raw")
 		}
 		p.raw, p.converted = append(p.raw, raw), append(p.converted, written)
-		p.plan.Disks = append(p.plan.Disks, records.RelocatedDisk{Name: d.Name, Path: final.Path, Format: final.Format})
+		p.rewritten = append(p.rewritten, d)
 	}
 	for _, d := range g.Spec().Disks {
 		switch file := g.DiskFile(d); {
@@ -123,6 +144,9 @@ func (p diskPlan) paths() (paths []string) {
 			paths = append(paths, p.converted[i].Path)
 		}
 	}
+	for _, patch := range p.plan.Patches {
+		paths = append(paths, patch.From)
+	}
 	return paths
 }
 
@@ -131,6 +155,9 @@ func (p diskPlan) directories() []string {
 	var dirs []string
 	for _, raw := range p.raw {
 		dirs = append(dirs, filepath.Dir(raw.Path))
+	}
+	for _, patch := range p.plan.Patches {
+		dirs = append(dirs, filepath.Dir(patch.From))
 	}
 	return disk.OneDirPerFileSystem(dirs)
 }
@@ -142,13 +169,36 @@ func (p diskPlan) spaceNeeded(dir string, snap snapshot.Snapshot) int64 {
 	copies := int64(1)
 	for i, raw := range p.raw {
 		if disk.OnSameFileSystem(dir, filepath.Dir(raw.Path)) {
-			size += snap.Disks[i].Size
+			size += p.rewritten[i].Size
 			if p.converted[i].Format != specs.FormatRaw {
 				copies = 2
 			}
 		}
 	}
-	return copies * min(size, snap.Bytes)
+
+	need := copies * min(size, snap.Bytes)
+	for _, patch := range p.plan.Patches {
+		if disk.OnSameFileSystem(dir, filepath.Dir(patch.From)) {
+			need += 2 * p.known.data[patch.Name] // in the patch, and in the holes of the disk
+		}
+	}
+	return need
+}
+
+// patchBytes returns how much data the patches have, apart from the guest's last writes.
+func (p diskPlan) patchBytes() (bytes int64) {
+	for _, patch := range p.plan.Patches {
+		bytes += p.known.data[patch.Name]
+	}
+	return bytes
+}
+
+// minPatchRate is the slowest assumed rate, in bytes per second, at which scattered blocks are written to a disk.
+const minPatchRate = 2 << 20
+
+// startTimeout allows for the patches, which the start of the guest writes.
+func (p diskPlan) startTimeout() time.Duration {
+	return guest.StartTimeout + time.Duration(p.patchBytes()/minPatchRate)*time.Second
 }
 
 // finish converts the raw files to their final formats, and prepares them to replace the current
@@ -156,9 +206,8 @@ func (p diskPlan) spaceNeeded(dir string, snap snapshot.Snapshot) int64 {
 func (p *diskPlan) finish(ctx context.Context, tool disk.QEMUImg) error {
 	for i, raw := range p.raw {
 		if to := p.converted[i]; to.Path != raw.Path {
-			request := disk.CreateOptions{
-				Path: to.Path, Format: to.Format, Image: raw.Path, ImageFormat: specs.FormatRaw, Preallocate: p.plan.Spec.Disks[i].Preallocate,
-			}
+			isPreallocated := slices.ContainsFunc(p.plan.Spec.Disks, func(d specs.Disk) bool { return d.Name == raw.Name && d.Preallocate })
+			request := disk.CreateOptions{Path: to.Path, Format: to.Format, Image: raw.Path, ImageFormat: specs.FormatRaw, Preallocate: isPreallocated}
 			if err := errors.Join(tool.Create(ctx, request), disk.Remove(raw.Path)); err != nil {
 				return err
 			}
@@ -191,12 +240,13 @@ func userFileWarnings(spec specs.Spec) (warnings []string) {
 	return warnings
 }
 
-// writeDisks creates the files and durably writes the snapshot's disks to them.
-func (r *Restorer) writeDisks(ctx context.Context, guestID string, snap storedSnapshot, files []records.RelocatedDisk,
+// writeDisks creates the files and durably writes the snapshot's disks or their patches to them.
+func (r *Restorer) writeDisks(ctx context.Context, guestID string, snap storedSnapshot, to diskPlan,
 	work *api.SnapshotProgress, progress func(api.SnapshotProgress),
 ) error {
+	snap.Disks = to.rewritten
 	for i, d := range snap.Disks {
-		request := disk.CreateOptions{Path: files[i].Path, Format: files[i].Format, Size: d.Size}
+		request := disk.CreateOptions{Path: to.raw[i].Path, Format: to.raw[i].Format, Size: d.Size}
 		if disk.IsThinVolume(request.Path) { // the snapshot may be from before the disk moved there
 			request.Size = r.storage.RoundedSize(guestID, d.Size, r.pools.Of(request.Path), specs.LocalPool)
 		}
@@ -207,7 +257,18 @@ func (r *Restorer) writeDisks(ctx context.Context, guestID string, snap storedSn
 			return err
 		}
 	}
-	return fillDisks(ctx, snap, files, work, progress)
+
+	size, err := dataSize(ctx, snap)
+	if err != nil {
+		return err
+	}
+	return withProgress(ctx, size+to.patchBytes(), work, progress, func(onWritten func(int)) error {
+		err := writePatches(ctx, snap, to, onWritten)
+		if err != nil {
+			return err
+		}
+		return fillEachDisk(ctx, snap, to.raw, onWritten)
+	})
 }
 
 // progressInterval is the time between two progress reports.
@@ -216,14 +277,27 @@ const progressInterval = 200 * time.Millisecond
 // fillDisks writes the snapshot's disks to existing raw files, which must have the right sizes and
 // contain only zeroes.
 func fillDisks(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, work *api.SnapshotProgress, progress func(api.SnapshotProgress)) error {
-	work.TotalBytes = 0
+	size, err := dataSize(ctx, snap)
+	if err != nil {
+		return err
+	}
+	return withProgress(ctx, size, work, progress, func(onWritten func(int)) error { return fillEachDisk(ctx, snap, files, onWritten) })
+}
+
+func dataSize(ctx context.Context, snap storedSnapshot) (total int64, _ error) {
 	for _, d := range snap.Disks {
 		size, err := snap.store.DiskDataSize(ctx, snap.Key, d.Name)
 		if err != nil {
-			return err
+			return 0, err
 		}
-		work.TotalBytes += size
+		total += size
 	}
+	return total, nil
+}
+
+// withProgress runs write, and reports how many of the total bytes it has written.
+func withProgress(ctx context.Context, total int64, work *api.SnapshotProgress, progress func(api.SnapshotProgress), write func(onWritten func(int)) error) error {
+	work.TotalBytes = total
 	var done atomic.Int64
 	progress(*work)
 	update := *work
@@ -233,13 +307,19 @@ func fillDisks(ctx context.Context, snap storedSnapshot, files []records.Relocat
 			progress(update)
 		})
 	})()
+
+	err := write(func(n int) { done.Add(int64(n)) })
+	work.DoneBytes = done.Load()
+	return err
+}
+
+func fillEachDisk(ctx context.Context, snap storedSnapshot, files []records.RelocatedDisk, onWritten func(n int)) error {
 	for i, d := range snap.Disks {
-		err := fillDisk(ctx, snap, d, files[i].Path, func(n int) { done.Add(int64(n)) })
+		err := fillDisk(ctx, snap, d, files[i].Path, onWritten)
 		if err != nil {
 			return err
 		}
 	}
-	work.DoneBytes = done.Load()
 	return nil
 }
 

@@ -73,7 +73,7 @@ func (r *Restorer) takeForRestore(ctx context.Context, j *revertJob, options api
 
 // pause pauses a guest that runs, and returns its QEMU. It must be called within a step.
 func (r *Restorer) pause(ctx context.Context, g *guest.Guest) (*state.Machine, error) {
-	err := g.RefuseIf(ctx, "restore", guest.InTransition)
+	err := g.RefuseIf(ctx, "restore", guest.Unavailable)
 	if err != nil {
 		return nil, err
 	}

@@ -51,7 +51,7 @@ func TestConvertedUserFileStaysUserOwned(t *testing.T) {
 	var snap snapshot.Snapshot
 	snap.Spec.Disks, snap.Disks = []specs.Disk{d}, slices.Grow(snap.Disks, 1)[:1]
 	snap.Disks[0].Name = d.Name
-	to, err := planDisks(&guest.Guest{Guest: on.Guest}, snap, snap.Spec, nil)
+	to, err := planDisks(&guest.Guest{Guest: on.Guest}, snap, snap.Spec, nil, differences{})
 	if err != nil {
 		t.Fatal(err)
 	}
