@@ -70,19 +70,37 @@ func (m *DiskMirror) Start(ctx context.Context) error {
 	if err := (BlockDevice{Monitor: m.Monitor}).ensureNBDServer(ctx, m.NBDSocket); err != nil {
 		return fmt.Errorf("export the disks: %w", err)
 	}
-	nodes, _, err := queryDiskNodes(ctx, m.Monitor, m.DiskSlotNumbers...)
+	nodes, sizes, err := queryDiskNodes(ctx, m.Monitor, m.DiskSlotNumbers...)
 	if err != nil {
 		return err
 	}
 	for i, name := range m.Disks {
-		if err := m.startDisk(ctx, i, name, nodes[i]); err != nil {
+		if err := m.startDisk(ctx, i, name, nodes[i], sizes[i]); err != nil {
 			return fmt.Errorf("mirror disk %s: %w", name, err)
 		}
 	}
 	return nil
 }
 
-func (m *DiskMirror) startDisk(ctx context.Context, i int, name string, disk BlockNodeNames) error {
+// A mirror job lets only one write at a time into each granule, and has two bitmaps with a bit for each.
+const (
+	minMirrorGranularity = 4 << 10
+	maxMirrorGranularity = 64 << 10
+	maxMirrorGranules    = 1 << 25 // more would cost memory, and slow scattered writes down
+	// mirrorBufferGranules sizes the buffer for background copies. The job makes none, but touches a page of each granule.
+	mirrorBufferGranules = 16
+)
+
+// mirrorGranularity returns the finest granularity that a disk of this size can afford.
+func mirrorGranularity(size int64) int64 {
+	granularity := int64(minMirrorGranularity)
+	for granularity < maxMirrorGranularity && size > granularity*maxMirrorGranules {
+		granularity *= 2
+	}
+	return granularity
+}
+
+func (m *DiskMirror) startDisk(ctx context.Context, i int, name string, disk BlockNodeNames, size int64) error {
 	target := qmpObject{
 		"driver": "nbd", "node-name": targetNode(i), "export": name, "reconnect-delay": MirrorReconnectSeconds,
 		// detect-zeroes turns written zeroes into holes in the replica, as on the local disk. The
@@ -94,9 +112,11 @@ func (m *DiskMirror) startDisk(ctx context.Context, i int, name string, disk Blo
 	if err := m.execute(ctx, "blockdev-add", target); err != nil {
 		return err
 	}
+	granularity := mirrorGranularity(size)
 	job := qmpObject{
 		"job-id": mirrorJobID(i), "target": targetNode(i), "sync": "none",
 		"copy-mode": "write-blocking", "on-target-error": "stop", "auto-dismiss": true,
+		"granularity": granularity, "buf-size": granularity * mirrorBufferGranules,
 	}
 	if err := m.device(i).startMirrorJob(ctx, job, m.TargetSocket); err != nil {
 		return err

@@ -40,3 +40,12 @@ func TestDrainedMirrorJobHasNotFailed(t *testing.T) {
 		})
 	}
 }
+
+func TestMirrorGranularityFollowsTheDiskSize(t *testing.T) {
+	for size, want := range map[int64]int64{64 << 20: 4 << 10, 128 << 30: 4 << 10, 500 << 30: 16 << 10, 4 << 40: 64 << 10, 60 << 40: 64 << 10} {
+		got := mirrorGranularity(size)
+		if got != want {
+			t.Errorf("a disk of %d bytes has granules of %d, want %d", size, got, want)
+		}
+	}
+}

@@ -209,12 +209,16 @@ func (c *child) close() {
 	_ = unix.Close(c.taskDirFD)
 }
 
-// childEnv returns env, or the guard's environment if env is nil, without systemd's variables.
+// mallocSettings make glibc reuse the bounce buffers of mirrored writes. It would otherwise map and unmap one for each
+// long write, which takes a third of QEMU's CPU time.
+var mallocSettings = []string{"MALLOC_MMAP_THRESHOLD_=33554432", "MALLOC_TRIM_THRESHOLD_=67108864"}
+
+// childEnv returns env, or the guard's environment if env is nil, without systemd's variables and with mallocSettings.
 func childEnv(env []string) []string {
 	if env == nil {
 		env = os.Environ()
 	}
-	return withoutServiceEnv(env)
+	return append(withoutServiceEnv(env), mallocSettings...)
 }
 
 // withoutServiceEnv removes the variables that systemd sets for a service's main process. A child
