@@ -29,6 +29,7 @@ type drive struct {
 	gate     chan struct{} // if not nil, syncs wait until it is closed
 	perMiB   time.Duration // how long a sync takes
 	failure  error
+	syncing  atomic.Int32
 }
 
 func (d *drive) beforeChange(c durable.FileChange) error {
@@ -42,6 +43,8 @@ func (d *drive) beforeChange(c durable.FileChange) error {
 		d.unsynced += len(c.Data)
 		d.peak, d.log = max(d.peak, d.unsynced), append(d.log, "write")
 	case durable.Sync:
+		d.syncing.Add(1)
+		defer d.syncing.Add(-1)
 		amount, gate, perMiB := d.unsynced, d.gate, d.perMiB
 		d.mu.Unlock()
 		if gate != nil {
@@ -223,13 +226,45 @@ func TestSlowDriveThrottlesTheGuest(t *testing.T) {
 func TestUnsyncedLimitFollowsTheDrive(t *testing.T) {
 	s := newSyncState(nil)
 	for range 20 {
-		s.finish(s.synced+s.limit/2, 10*time.Millisecond)
+		s.finish(syncBatch{position: s.synced + s.limit/2}, 10*time.Millisecond)
 	}
 	if s.limit != maxUnsyncedLimit {
 		t.Errorf("a fast drive has a limit of %d bytes", s.limit)
 	}
-	if s.finish(s.synced+64<<20, 4*time.Second); s.limit != 16<<20 {
+	if s.finish(syncBatch{position: s.synced + 64<<20}, 4*time.Second); s.limit != 16<<20 {
 		t.Errorf("a drive that stores 16 MiB/s has a limit of %d bytes", s.limit)
+	}
+}
+
+func TestUnsyncedShortWritesFollowTheDrive(t *testing.T) {
+	s := newSyncState(nil)
+	for _, step := range []struct {
+		name     string
+		length   int
+		stride   int64
+		perWrite time.Duration
+		want     int64 // short writes within the limit
+	}{
+		{"long writes prove nothing of seeks", 256 << 10, 1 << 20, 100 * time.Microsecond, 2048},
+		{"nor does a log", 4096, 4096, 10 * time.Microsecond, 2048},
+		{"an SSD", 4096, 1 << 20, 10 * time.Microsecond, 32768},
+		{"it has become slow", 4096, 1 << 20, 4 * time.Millisecond, 250},
+	} {
+		write := change{data: make([]byte, step.length)}
+		for range 20 {
+			var took time.Duration
+			for s.written-s.synced < s.limit/2 {
+				s.record(write)
+				write.off += step.stride
+				took += step.perWrite
+			}
+			s.finish(s.begin(), took)
+		}
+
+		got := s.limit / s.minWriteCost
+		if got < step.want/2 || got > step.want {
+			t.Errorf("%s: %d short writes may be unsynced, want about %d", step.name, got, step.want)
+		}
 	}
 }
 
@@ -406,5 +441,25 @@ func FuzzParseDiscard(f *testing.F) {
 		if ok && (off < 0 || length < 0 || off+length > size || entry[16] != logDiscardFlag || entry[511] != 0) {
 			t.Errorf("accepted %d bytes at %d with the flags %#x", length, off, entry[16])
 		}
+	})
+}
+
+func TestDisksAreSyncedAtOnce(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
+		g, d := newDriveRig(t, 1<<20, nil)
+		for disk := range names {
+			must(t, g.write(disk, []byte("commit"), 0))
+		}
+		release := d.block()
+
+		flushed := background(t, requestLog{g.owner, 0}.Flush)
+		if flushed() || d.syncing.Load() != int32(len(names)) {
+			t.Errorf("%d of %d disks are being synced", d.syncing.Load(), len(names))
+		}
+		release()
+		if !flushed() {
+			t.Error("the flush does not complete")
+		}
+		g.stop()
 	})
 }

@@ -3,7 +3,10 @@ package mirror
 import (
 	"context"
 	"fmt"
+	"maps"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"vmctl/node/replication/undo"
 )
@@ -17,8 +20,9 @@ const (
 	syncTarget       = time.Second
 	minUnsyncedLimit = 1 << 20
 	maxUnsyncedLimit = 128 << 20
-	// minWriteCost is the number of bytes that a shorter write counts as, because it may cost a seek.
-	minWriteCost = 64 << 10
+	// A short write counts as seekCost bytes, and as less, down to pageCost, on a drive that has stored many scattered ones quickly.
+	seekCost = 64 << 10
+	pageCost = 4 << 10
 	// minWriteBack is the length from which a write goes to the drive at once, while the next one is still on its way.
 	minWriteBack = 256 << 10
 )
@@ -28,13 +32,15 @@ const (
 type syncState struct {
 	written, synced, atMarker int64
 	limit                     int64               // of written minus synced
+	minWriteCost              int64               // what a shorter write counts as
+	seeks                     map[int64]bool      // the chunks that short writes have hit since the last sync began
 	disks                     map[*undo.Disk]bool // written since the last sync began
 	failure                   error               // of a sync during the current stream; later syncs would not report it
 }
 
 // newSyncState takes all disks as unsynced, because an earlier process may have left writes in the page cache.
 func newSyncState(disks map[string]*undo.Disk) syncState {
-	s := syncState{written: 1, atMarker: 1, limit: minUnsyncedLimit, disks: map[*undo.Disk]bool{}}
+	s := syncState{written: 1, atMarker: 1, limit: minUnsyncedLimit, minWriteCost: seekCost, seeks: map[int64]bool{}, disks: map[*undo.Disk]bool{}}
 	for _, disk := range disks {
 		s.disks[disk] = true
 	}
@@ -42,19 +48,41 @@ func newSyncState(disks map[string]*undo.Disk) syncState {
 }
 
 func (s *syncState) record(c change) {
-	s.written += int64(max(len(c.data), minWriteCost))
+	if len(c.data) < seekCost && !c.zero {
+		s.seeks[c.off/chunkSize] = true
+	}
+	s.written += max(int64(len(c.data)), s.minWriteCost)
 	s.disks[c.disk] = true
 }
 
-// finish records a sync up to the given position, and adapts the limit to the time that it took.
-func (s *syncState) finish(position int64, took time.Duration) {
-	switch amount := position - s.synced; {
+// syncBatch is what one sync makes durable.
+type syncBatch struct {
+	position int64
+	seeks    int64
+	disks    map[*undo.Disk]bool
+}
+
+func (s *syncState) begin() syncBatch {
+	batch := syncBatch{position: s.written, seeks: int64(len(s.seeks)), disks: s.disks}
+	s.seeks = map[int64]bool{}
+	s.disks = map[*undo.Disk]bool{}
+	return batch
+}
+
+// finish records a sync, and adapts the limit to the time that it took.
+func (s *syncState) finish(batch syncBatch, took time.Duration) {
+	amount := batch.position - s.synced
+	isQuick := took < syncTarget/4
+	switch {
 	case took > syncTarget:
 		s.limit = max(minUnsyncedLimit, min(s.limit, int64(float64(amount)*syncTarget.Seconds()/took.Seconds())))
-	case took < syncTarget/4 && amount >= s.limit/4:
+		s.minWriteCost = seekCost
+	case isQuick && batch.seeks*s.minWriteCost >= maxUnsyncedLimit/4 && s.limit == maxUnsyncedLimit:
+		s.minWriteCost = max(pageCost, s.minWriteCost/2)
+	case isQuick && amount >= s.limit/4:
 		s.limit = min(maxUnsyncedLimit, 2*s.limit)
 	}
-	s.synced = position
+	s.synced = batch.position
 }
 
 // position returns the positions of the last applied and the last durable write, and the limit of their distance.
@@ -113,31 +141,50 @@ func (r *Receiver) syncDisks(position int64, logs bool) error {
 		r.mu.Unlock()
 		return nil
 	}
-	written, unsynced, began := r.syncs.written, r.syncs.disks, time.Now()
-	r.syncs.disks = map[*undo.Disk]bool{}
+	batch := r.syncs.begin()
 	r.mu.Unlock()
+
+	began := time.Now()
+	err := r.syncAtOnce(batch.disks, logs)
+	r.mu.Lock()
+	if err == nil {
+		r.syncs.finish(batch, time.Since(began))
+		r.mu.Unlock()
+		return nil
+	}
+	maps.Copy(r.syncs.disks, batch.disks)
+	r.syncs.failure = err
+	r.mu.Unlock()
+	return r.invalidateContent(err)
+}
+
+// syncAtOnce syncs the disks concurrently, so that they share the drive's cache flush.
+func (r *Receiver) syncAtOnce(unsynced map[*undo.Disk]bool, logs bool) error {
+	var names []string
 	for name, disk := range r.opts.Disks {
-		var err error
-		if logs {
-			err = disk.Sync()
-		} else if unsynced[disk] {
-			err = disk.SyncImage()
-		}
-		if err != nil {
-			err = fmt.Errorf("flush replica disk %s: %w", name, err)
-			r.mu.Lock()
-			for disk := range unsynced {
-				r.syncs.disks[disk] = true
-			}
-			r.syncs.failure = err
-			r.mu.Unlock()
-			return r.invalidateContent(err)
+		if logs || unsynced[disk] {
+			names = append(names, name)
 		}
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.syncs.finish(written, time.Since(began))
-	return nil
+	sync := (*undo.Disk).SyncImage
+	if logs {
+		sync = (*undo.Disk).Sync
+	}
+	syncDisk := func(name string) error {
+		if err := sync(r.opts.Disks[name]); err != nil {
+			return fmt.Errorf("flush replica disk %s: %w", name, err)
+		}
+		return nil
+	}
+	if len(names) == 1 { // waking a goroutine would delay the commit
+		return syncDisk(names[0])
+	}
+
+	var syncs errgroup.Group
+	for _, name := range names {
+		syncs.Go(func() error { return syncDisk(name) })
+	}
+	return syncs.Wait()
 }
 
 // sync makes the writes up to position durable, and keeps the owner from timing out meanwhile.
