@@ -41,6 +41,7 @@ type loopState struct {
 	previousPause time.Time // of the last committed checkpoint
 	skippingSince time.Time // when the first checkpoint that was skipped after that one began
 	overruns      int       // how many of the skipped checkpoints exceeded a limit
+	commitWaits   commitWaits
 }
 
 // checkpointLoop takes checkpoints one after another until ctx ends or the link fails.
@@ -111,6 +112,7 @@ func (p *Protector) attemptCheckpoint(
 ) (committed bool, next func() time.Time, err error) {
 	p.timing.yields = p.config.PauseSerializer.shouldYield(&p.timing, p.output.isWaiting(), began) && p.pace().Interval == 0
 	p.isAwaited = p.output.isWaiting()
+	waitingSince := p.output.since
 	p.output = waitingOutput{}
 	p.buffersOutput = p.config.Output == nil || loop.stage != awaitingFirstCheckpoint
 	var report Stats
@@ -128,8 +130,12 @@ func (p *Protector) attemptCheckpoint(
 		return false, nil, err
 	}
 	p.timing.add(report)
+	if !skipped {
+		loop.commitWaits.add(waitingSince, time.Now(), p.budget())
+	}
 	if overrun || !skipped {
-		p.setStrain(describeStrain(report, err, p.timing.pause, p.timing.cost, interval(), p.budget(), !p.copy.HasDirtyTracker()))
+		strain := describeStrain(report, err, p.timing.pause, p.timing.cost, interval(), p.budget(), !p.copy.HasDirtyTracker())
+		p.setStrain(cmp.Or(strain, loop.commitWaits.verdict))
 	}
 	if !skipped {
 		if !loop.previousPause.IsZero() {

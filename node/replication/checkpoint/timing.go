@@ -7,11 +7,13 @@ import (
 
 // Long pauses lengthen the checkpoint interval, to limit the fraction of time that a guest is
 // paused. The limit is 1/20 normally, 1/4 during the few checkpoints of a live migration, and 1/3
-// while output is buffered. A guest that has nothing to do loses nothing by a pause, so no limit applies to it.
+// while output is buffered. A guest that has nothing to do loses nothing by a pause if all its output waits anyway,
+// so no limit applies to it. If only the output after a flush waits, a pause delays its other replies, and the limit is 1/2.
 const (
 	pauseDivisor          = 20
 	migrationPauseDivisor = 4
 	bufferedPauseDivisor  = 3
+	durablePauseDivisor   = 2
 )
 
 // idleOutputInterval is the checkpoint interval while output buffering is on but no output is
@@ -91,12 +93,16 @@ func (r *checkpointTiming) add(report Stats) {
 // minInterval returns the shortest checkpoint interval that keeps the guest's pause time within
 // budget.
 func (r *checkpointTiming) minInterval(budget OutputBufferingBudget, guestIsIdle bool) (shortest time.Duration) {
-	if budget.Slowdown > 0 {
+	switch {
+	case budget.Slowdown > 0:
 		shortest = time.Duration(float64(r.pause) / budget.Slowdown)
-	} else if !guestIsIdle {
+	case !guestIsIdle:
 		shortest = r.pause * bufferedPauseDivisor
+	case budget.OnlyAfterFlush:
+		shortest = r.pause * durablePauseDivisor
 	}
-	if r.yields {
+	// Reads make checkpoints large. A guest that seldom flushes must not wait for that because another one commits.
+	if r.yields && !budget.OnlyAfterFlush {
 		return max(shortest, idleOutputInterval, r.cost*migrationPauseDivisor, min(r.cost*pauseDivisor, maxYieldDelay))
 	}
 	return shortest
@@ -116,7 +122,7 @@ func (r *checkpointTiming) baseInterval(interval, migrationInterval time.Duratio
 	case migrationInterval > 0:
 		return max(min(interval, migrationInterval), r.pause*migrationPauseDivisor)
 	}
-	return max(interval, r.pause*pauseDivisor)
+	return max(interval, r.pause*pauseDivisor, r.minInterval(budget, true))
 }
 
 // waitingOutput describes the output that waits for the next checkpoint, and the guest that sent it.

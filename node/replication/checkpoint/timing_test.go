@@ -82,3 +82,29 @@ func TestIdlenessNeedsTwoSamples(t *testing.T) {
 		}
 	}
 }
+
+func TestDurableGuestIsPausedForALimitedShare(t *testing.T) {
+	begun := time.Now()
+	for name, test := range map[string]struct {
+		idle, yields bool
+		slowdown     float64
+		want         time.Duration
+	}{
+		"half of the time if it looks idle":       {idle: true, want: 20 * ms},
+		"a third if it is busy":                   {want: 30 * ms},
+		"the user's share":                        {idle: true, slowdown: 0.8, want: 12500 * time.Microsecond},
+		"also below that of regular checkpoints":  {idle: true, slowdown: 0.01, want: time.Second},
+		"a reader does not wait for other guests": {idle: true, yields: true, want: 20 * ms},
+	} {
+		timing := checkpointTiming{yields: test.yields}
+		timing.add(Stats{Pause: 10 * ms, SendTime: 30 * ms})
+		output := waitingOutput{guestIsIdle: test.idle}
+		output.add(begun.Add(ms))
+		budget := OutputBufferingBudget{Latency: 50 * ms, Slowdown: test.slowdown, OnlyAfterFlush: true}
+
+		got := timing.next(begun, output, 500*ms, 0, budget).Sub(begun)
+		if got != test.want {
+			t.Errorf("%s: due after %v, want %v", name, got, test.want)
+		}
+	}
+}
