@@ -15,8 +15,9 @@ import (
 )
 
 const (
+	turns      = 5
 	smallDisk  = 128 * miB
-	mirrorName = "QEMU's mirror"
+	mirrorName = "QEMU's mirror with TLS"
 )
 
 var (
@@ -26,13 +27,22 @@ var (
 	sequential     = native.Writes{Size: miB, Area: smallDisk, Depth: 4}
 )
 
-var smallDiskLoads = []struct {
+type diskLoad struct {
 	name, unit string
 	writes     native.Writes
-}{
+}
+
+var commitLoad = diskLoad{"4 KiB and a flush", "commits/s", native.Writes{Size: 4 * kiB, Area: smallDisk, Depth: 1, Random: true, FlushEvery: 1}}
+
+var smallDiskLoads = []diskLoad{
 	{"4 KiB at depth 1", "writes/s", native.Writes{Size: 4 * kiB, Area: smallDisk, Depth: 1, Random: true}},
 	{"4 KiB at depth 32", "writes/s", native.Writes{Size: 4 * kiB, Area: smallDisk, Depth: 32, Random: true}},
 	{"1 MiB in sequence", "MiB/s", sequential},
+}
+
+// protect sets a level with the durability that users get by default.
+func protect(ctx context.Context, guest *native.Managed, level string) error {
+	return guest.Protect(ctx, level, fmt.Sprint("--durable=", level == "resume"))
 }
 
 func (s *site) measurePause(ctx context.Context) error {
@@ -65,11 +75,6 @@ func (s *site) measurePause(ctx context.Context) error {
 }
 
 func (s *site) measureDisk(ctx context.Context) error {
-	mirror, err := s.startMirror(ctx, coverSmallDisk)
-	if err != nil {
-		return err
-	}
-
 	var guests []*native.Managed
 	for _, level := range levels {
 		guest, err := s.protectedGuest(ctx, level, level, smallDisk)
@@ -83,7 +88,20 @@ func (s *site) measureDisk(ctx context.Context) error {
 		guests = append(guests, guest)
 	}
 
-	for _, load := range slices.Repeat(smallDiskLoads, 3) {
+	err := s.compareWithMirror(ctx, guests, "writeback", smallDiskLoads)
+	if err != nil {
+		return err
+	}
+	return s.compareWithMirror(ctx, guests, "writethrough", []diskLoad{commitLoad})
+}
+
+func (s *site) compareWithMirror(ctx context.Context, guests []*native.Managed, cacheMode string, loads []diskLoad) error {
+	mirror, err := s.startMirror(ctx, coverSmallDisk, cacheMode)
+	if err != nil {
+		return err
+	}
+
+	for _, load := range slices.Repeat(loads, turns) {
 		peerRate, err := s.cachedRate(ctx, mirror.Guest, mirror.images, load.writes)
 		err = errors.Join(err, mirror.check(ctx))
 		if err != nil {
@@ -99,7 +117,7 @@ func (s *site) measureDisk(ctx context.Context) error {
 			s.compare(fmt.Sprintf("%s, %s (%s)", load.name, guest.Name, load.unit), rate, mirrorName, peerRate)
 		}
 	}
-	return nil
+	return mirror.remove(ctx)
 }
 
 func (s *site) measureWideDisk(ctx context.Context) error {
@@ -108,7 +126,7 @@ func (s *site) measureWideDisk(ctx context.Context) error {
 	cover := native.Writes{Size: 64 * kiB, Area: size, Depth: 4, Stride: 4 * miB}
 	load := native.Writes{Size: 4 * kiB, Area: size, Depth: 32, Random: true, Used: cover.Size, Stride: cover.Stride}
 
-	mirror, err := s.startMirror(ctx, cover)
+	mirror, err := s.startMirror(ctx, cover, "writeback")
 	if err != nil {
 		return err
 	}
@@ -128,7 +146,7 @@ func (s *site) measureWideDisk(ctx context.Context) error {
 	}
 
 	for _, level := range levels {
-		err := guest.Protect(ctx, level)
+		err := protect(ctx, guest, level)
 		if err != nil {
 			return err
 		}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"vmctl/packaging/bench/testbed"
 	"vmctl/packaging/lab"
 	"vmctl/packaging/lab/native"
 	"vmctl/vm/qmp"
@@ -18,7 +19,7 @@ const (
 	startTimeout = 20 * time.Second
 )
 
-// mirroredGuest is the guest in a plain QEMU on host a, with a write-blocking mirror to qemu-nbd on host b.
+// mirroredGuest is the guest in a plain QEMU on host a, with a write-blocking mirror to qemu-nbd on host b, over TLS.
 type mirroredGuest struct {
 	native.Guest
 	images               []string
@@ -26,25 +27,27 @@ type mirroredGuest struct {
 	stopQEMU, stopServer func()
 }
 
-// startMirror starts a mirrored guest, and lets it cover its disk.
-func (s *site) startMirror(ctx context.Context, cover native.Writes) (*mirroredGuest, error) {
+// startMirror starts a mirrored guest, and lets it cover its disk. The mirror forwards no flush, so a guest that
+// flushes needs the cache mode writethrough on the far side to be as safe as with vmctl.
+func (s *site) startMirror(ctx context.Context, cover native.Writes, cacheMode string) (*mirroredGuest, error) {
 	local := filepath.Join(s.A.Dir(), "mirror.raw")
 	remote := filepath.Join(s.B.Dir(), "mirror.raw")
 	dir := filepath.Join(s.A.GuestRAMDir(), "mirror")
-	err := errors.Join(os.Mkdir(dir, 0o700), shell(ctx, `truncate -s "$@"`, fmt.Sprint(cover.Area), local, remote))
+	err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700), testbed.WriteTLSKey(s.Dir), shell(ctx, `truncate -s "$@"`, fmt.Sprint(cover.Area), local, remote))
 	if err != nil {
 		return nil, err
 	}
 
 	guest, command := native.Plain(s.kernel, local, dir)
 	m := &mirroredGuest{Guest: guest, images: []string{local, remote}}
-	m.stopServer, err = s.serveNBD(ctx, remote, "--cache", "writeback")
+	m.stopServer, err = s.serveNBD(ctx, remote, "--cache", cacheMode, "--object", testbed.TLSObject(s.Dir, "server"), "--tls-creds", "server")
 	if err != nil {
 		return nil, err
 	}
 
 	socket := filepath.Join(dir, "qmp")
-	command = append(command, "-qmp", "unix:"+socket+",server=on,wait=off", "-blockdev", s.nbdOptions()+",node-name=peer")
+	command = append(command, "-qmp", "unix:"+socket+",server=on,wait=off",
+		"-object", testbed.TLSObject(s.Dir, "client"), "-blockdev", s.nbdOptions()+",tls-creds=client,node-name=peer")
 	m.stopQEMU, err = s.spawn(s.A, command...)
 	if err != nil {
 		return nil, err

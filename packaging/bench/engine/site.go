@@ -75,7 +75,7 @@ func (s *site) protectedGuest(ctx context.Context, name, level string, diskSize 
 	if err != nil {
 		return nil, err
 	}
-	return guest, guest.Protect(ctx, level)
+	return guest, protect(ctx, guest, level)
 }
 
 func (s *site) syncDrives(ctx context.Context) error {

@@ -34,6 +34,8 @@ const (
 	check
 	commit
 	disableCache
+	read
+	serve
 )
 
 type order struct {
@@ -49,6 +51,7 @@ type Counters struct {
 	DiskErrors   uint32
 	WrongBlocks  uint32
 	WrongSums    uint32
+	Reads        uint32
 }
 
 // ReadCounters reads the counters from a guest's RAM file, or from its replica.
@@ -110,6 +113,20 @@ func (w Writes) order() order {
 // Write makes the guest write to its disk as fast as it can.
 func (g Guest) Write(ctx context.Context, load Writes) error {
 	return g.send(ctx, load.order())
+}
+
+// Reads describes random reads of the disk's first Area bytes. They fill Cache bytes of memory in turn.
+type Reads struct {
+	Size, Area, Cache int64
+	Depth             uint32
+}
+
+// Read makes the guest read from its disk as fast as it can.
+func (g Guest) Read(ctx context.Context, load Reads) error {
+	return g.send(ctx, order{
+		Kind: read, Pages: uint32(load.Cache / pageSize), Places: uint32(load.Area / load.Size),
+		Sectors: uint32(load.Size / sectorSize), Depth: load.Depth,
+	})
 }
 
 // DisableCache turns the write cache of a SATA disk off. The guest has turned it on at its boot, as Windows does.

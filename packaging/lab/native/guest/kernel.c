@@ -12,15 +12,16 @@ typedef unsigned long long u64;
 #define IN(type, port) ({ type value; __asm__ volatile("in %w1, %0" : "=a"(value) : "d"(port)); value; })
 
 enum { COUNTERS = 0x200000, RING = 0x210000, REQUESTS = 0x220000, NIC_RING = 0x230000, FRAMES = 0x240000, BUFFERS = 4 << 20, AREA = 32 << 20 };
+enum { RECEIVE_RING = 0x250000, RECEIVED_FRAMES = 0x260000 };
 enum { PAGE = 4096, SECTOR = 512, LINE = 128, LINES = PAGE / LINE, STAMPED_BLOCKS = 4096 };
 enum { APIC_SPURIOUS = 0xf0, APIC_TIMER = 0x320, APIC_PERIOD = 0x380, APIC_DIVIDER = 0x3e0, MILLISECOND = 1000000 };
 enum { HPET_ENABLE = 0x10, HPET_COUNTER = 0xf0, TICKS_PER_MICROSECOND = 100 };
 enum { SERIAL_DATA = 0x3f8, SERIAL_FIFO = 0x3fa, SERIAL_STATUS = 0x3fd };
 
 // These three declarations have their counterparts in guest.go.
-enum { REST, FILL, DIRTY, WRITE, CHURN, CHECK, COMMIT, DISABLE_CACHE };
+enum { REST, FILL, DIRTY, WRITE, CHURN, CHECK, COMMIT, DISABLE_CACHE, READ, SERVE };
 static struct { u32 kind, pages, rate, places, stride, parts, sectors, depth, random, flush; } order;
-static volatile struct { u32 orders, microseconds, pages, writes, disk_errors, wrong_blocks, wrong_sums; } *const counters = (void *)COUNTERS;
+static volatile struct { u32 orders, microseconds, pages, writes, disk_errors, wrong_blocks, wrong_sums, reads; } *const counters = (void *)COUNTERS;
 
 // Interrupts are enabled only in doze, so their handler returns straight to its caller. It restores the stack pointer, which doze
 // keeps above the stack, because under KVM on an emulated host an interrupt may arrive within the handler.
@@ -127,6 +128,7 @@ static u32 port, queue_size, in_flight, next_place;
 static u16 offered, completed;
 static volatile u16 *available, *used;
 static u32 stamps[STAMPED_BLOCKS]; // what each sector of a block must begin with
+static u32 is_unchecked;           // the reads in flight are those of READ
 
 static u32 pci_read(u32 address) {
 	OUT(u32, 0xcf8, (1u << 31) | address);
@@ -181,7 +183,10 @@ static void start_virtio_disk(u32 device) {
 	OUT(u8, port + STATUS, 7);
 }
 
+// Reads fill the area in turn, as they would fill a page cache.
 static u32 buffer_of(u32 slot) {
+	if (order.kind == READ)
+		return AREA + next_place % (order.pages * (PAGE / SECTOR) / order.sectors) * order.sectors * SECTOR;
 	return BUFFERS + slot * order.sectors * SECTOR;
 }
 
@@ -243,21 +248,35 @@ static void submit_to_sata(u32 slot, u32 type, u64 sector) {
 	ahci[PORT_ISSUE] = 1u << slot;
 }
 
-// The NIC only sends, through legacy virtio.
+// The NIC, through legacy virtio. It receives only while the guest serves requests.
 
 enum { NIC_MAC = 20, NIC_HEADER = 10, FRAME_SPACE = 64, FRAME_LENGTH = 50 };
 
-static u32 nic_port, nic_queue_size;
+static u32 nic, nic_port, nic_queue_size;
 static u16 frames_sent;
 
-static void start_nic(u32 device) {
-	nic_port = pci_read(device + 0x10) & ~3;
-	pci_set_bits(device + 4, 0x407); // and no interrupts
+static void start_nic(void) {
+	nic_port = pci_read(nic + 0x10) & ~3;
+	pci_set_bits(nic + 4, 0x407); // and no interrupts
 	OUT(u8, nic_port + STATUS, 3);
 	OUT(u16, nic_port + QUEUE_SELECT, 1);
 	nic_queue_size = IN(u16, nic_port + QUEUE_SIZE);
 	OUT(u32, nic_port + QUEUE_PAGE, NIC_RING / PAGE);
 	OUT(u8, nic_port + STATUS, 7);
+}
+
+static u32 next_frame(void) {
+	return FRAMES + frames_sent % nic_queue_size * FRAME_SPACE + NIC_HEADER;
+}
+
+static void send_next_frame(void) {
+	u32 index = frames_sent % nic_queue_size;
+	volatile u16 *ring = AT(u16, NIC_RING + 16 * nic_queue_size);
+	AT(struct descriptor, NIC_RING)[index] = (struct descriptor){next_frame() - NIC_HEADER, NIC_HEADER + FRAME_LENGTH, 0, 0};
+	ring[2 + index] = index;
+	frames_sent++;
+	ring[1] = frames_sent;
+	OUT(u16, nic_port + QUEUE_NOTIFY, 1);
 }
 
 // confirm broadcasts a commit from 10.77.0.50 to UDP port 7199.
@@ -267,19 +286,57 @@ static void confirm(u32 block, u32 stamp) {
 		0x45, 0, 0, 36, 0, 0, 0, 0, 64, 17, 0x70, 0x4b, 10, 77, 0, 50, 255, 255, 255, 255,
 		0x1c, 0x1f, 0x1c, 0x1f, 0, 16, 0, 0,
 	};
-	u32 index = frames_sent % nic_queue_size;
-	u32 frame = FRAMES + index * FRAME_SPACE + NIC_HEADER;
+	u32 frame = next_frame();
 	for (u32 i = 0; i < sizeof headers; i++)
 		*AT(u8, frame + i) = i >= 6 && i < 12 ? IN(u8, nic_port + NIC_MAC + i - 6) : headers[i];
 	*AT(u32, frame + sizeof headers) = block;
 	*AT(u32, frame + sizeof headers + 4) = stamp;
+	send_next_frame();
+}
 
-	volatile u16 *ring = AT(u16, NIC_RING + 16 * nic_queue_size);
-	AT(struct descriptor, NIC_RING)[index] = (struct descriptor){frame - NIC_HEADER, NIC_HEADER + FRAME_LENGTH, 0, 0};
-	ring[2 + index] = index;
-	frames_sent++;
-	ring[1] = frames_sent;
-	OUT(u16, nic_port + QUEUE_NOTIFY, 1);
+// A request occupies the slot in whose buffer it has arrived. These declarations have their counterparts in serve.go.
+enum { REQUEST_TYPE = 0xb588, ASK = 0, ASK_TO_COMMIT, ASK_TO_LOG };
+enum { RECEIVE_SLOTS = 32, RECEIVE_SPACE = 2048, FRAME_TYPE = 12, FRAME_WISH = 14 };
+
+static volatile u16 *receive_available, *receive_used;
+static u16 frames_received;
+
+static volatile u8 *received_frame(u32 slot) {
+	return AT(u8, RECEIVED_FRAMES + slot * RECEIVE_SPACE + NIC_HEADER);
+}
+
+static void receive_into(u32 slot) {
+	AT(struct descriptor, RECEIVE_RING)[slot] = (struct descriptor){RECEIVED_FRAMES + slot * RECEIVE_SPACE, RECEIVE_SPACE, DEVICE_WRITES, 0};
+	receive_available[2 + receive_available[1] % nic_queue_size] = slot;
+	receive_available[1]++;
+	__sync_synchronize();
+	if (!(receive_used[0] & 1))
+		OUT(u16, nic_port + QUEUE_NOTIFY, 0);
+}
+
+// start_receiving moves the NIC's configuration, so confirm must not follow.
+static void start_receiving(void) {
+	enable_msix(nic);
+	receive_available = AT(u16, RECEIVE_RING + 16 * nic_queue_size);
+	receive_used = AT(u16, (RECEIVE_RING + 18 * nic_queue_size + 6 + PAGE - 1) & -PAGE);
+	OUT(u8, nic_port + STATUS, 3);
+	OUT(u16, nic_port + QUEUE_SELECT, 0);
+	OUT(u16, nic_port + QUEUE_VECTOR, 0);
+	OUT(u32, nic_port + QUEUE_PAGE, RECEIVE_RING / PAGE);
+	OUT(u8, nic_port + STATUS, 7);
+	for (u32 slot = 0; slot < RECEIVE_SLOTS; slot++)
+		receive_into(slot);
+}
+
+// answer returns a request to its sender, and frees its slot.
+static void answer(u32 slot) {
+	volatile u8 *request = received_frame(slot), *reply = AT(u8, next_frame());
+	if (request[FRAME_WISH] != ASK_TO_LOG) {
+		for (u32 i = 0; i < FRAME_LENGTH; i++)
+			reply[i] = request[i < 12 ? (i + 6) % 12 : i];
+		send_next_frame();
+	}
+	receive_into(slot);
 }
 
 // Requests, on either bus.
@@ -310,6 +367,8 @@ static void start_slot(u32 slot) {
 		u32 place = order.random ? random_below(order.places) : next_place % order.places;
 		*AT(u32, buffer_of(slot)) = seed;
 		submit(slot, DISK_WRITE, (u64)place * order.stride + random_below(order.parts) * order.sectors);
+	} else if (order.kind == READ) {
+		submit(slot, DISK_READ, (u64)random_below(order.places) * order.sectors);
 	} else if (order.kind == CHURN) {
 		u32 block = random_below(STAMPED_BLOCKS / order.depth) * order.depth + slot; // no two slots share a block
 		submit(slot, DISK_READ, block * order.sectors);
@@ -326,6 +385,21 @@ static void commit(void) {
 	*AT(u32, buffer_of(0)) = stamp | 1;
 	submit(0, DISK_WRITE, (order.places + next_place) * order.sectors);
 	next_place++;
+}
+
+static void serve_requests(void) {
+	for (; frames_received != receive_used[1]; frames_received++) {
+		u32 slot = receive_used[2 + 4 * (frames_received % nic_queue_size)];
+		volatile u8 *frame = received_frame(slot);
+		if (*AT(u16, frame + FRAME_TYPE) != REQUEST_TYPE) {
+			receive_into(slot);
+		} else if (frame[FRAME_WISH] == ASK) {
+			answer(slot);
+		} else {
+			*AT(u32, buffer_of(slot)) = seed;
+			submit(slot, DISK_WRITE, (u64)random_below(order.places) * order.sectors);
+		}
+	}
 }
 
 static void check_block(u32 slot, u32 block) {
@@ -348,11 +422,16 @@ static void complete(u32 slot) {
 
 	counters->disk_errors += request->status != 0;
 	counters->writes += request->type == DISK_WRITE;
-	if (request->type == DISK_READ)
+	counters->reads += request->type == DISK_READ;
+	if (request->type == DISK_READ && !is_unchecked)
 		check_block(slot, block);
 
 	if (request->type == DISK_READ && order.kind == CHURN)
 		stamp_block(slot, block);
+	else if (order.kind == SERVE && request->type == DISK_WRITE)
+		submit(slot, DISK_FLUSH, 0);
+	else if (order.kind == SERVE)
+		answer(slot);
 	else if (order.kind == COMMIT)
 		confirm(block, *AT(u32, buffer_of(slot)));
 	else if (request->type == DISK_WRITE && !ahci && order.flush && counters->writes % order.flush == 0)
@@ -422,6 +501,7 @@ static void take_order(void) {
 
 	APIC(APIC_PERIOD) = (order.rate ? 2 : 20) * MILLISECOND;
 	next_place = 0;
+	is_unchecked = order.kind == READ;
 	for (u32 slot = 0; slot < order.depth; slot++)
 		start_slot(slot);
 
@@ -430,6 +510,8 @@ static void take_order(void) {
 	} else if (order.kind == CHURN && order.pages > summed_pages) {
 		summed_pages = order.pages;
 		expect_sum(sum_area());
+	} else if (order.kind == SERVE && !receive_used) {
+		start_receiving();
 	} else if (order.kind == DISABLE_CACHE) {
 		set_ata_feature(ATA_CACHE_OFF);
 	} else if (order.kind == CHECK) {
@@ -461,13 +543,14 @@ static void start_interrupts(void) {
 
 void run(void) {
 	start_interrupts();
-	u32 virtio_disk = pci_find(0x10011af4), nic = pci_find(0x10001af4);
+	u32 virtio_disk = pci_find(0x10011af4);
+	nic = pci_find(0x10001af4);
 	if (virtio_disk)
 		start_virtio_disk(virtio_disk);
 	else
 		start_sata_disk();
 	if (nic)
-		start_nic(nic);
+		start_nic();
 
 	fill(BUFFERS, 2048);
 	OUT(u8, SERIAL_FIFO, 0xc1);
@@ -477,8 +560,8 @@ void run(void) {
 
 	u32 clock = HPET(HPET_COUNTER);
 	for (u32 turn = 0;; turn++) {
-		// Reading devices in every turn would slow the writes.
-		if (order.kind != WRITE || turn % 16 == 0) {
+		// Reading devices in every turn would slow the requests.
+		if ((order.kind != WRITE && order.kind != READ) || turn % 16 == 0) {
 			u32 passed = (HPET(HPET_COUNTER) - clock) / TICKS_PER_MICROSECOND;
 			clock += passed * TICKS_PER_MICROSECOND;
 			counters->microseconds += passed;
@@ -488,6 +571,8 @@ void run(void) {
 		}
 		if (order.kind == COMMIT && !in_flight) // at a tick of the timer
 			commit();
+		if (order.kind == SERVE)
+			serve_requests();
 		serve_disk();
 		doze();
 	}
