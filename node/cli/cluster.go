@@ -55,6 +55,7 @@ func clusterInit(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	printWarnings(c, cluster.Warnings...)
 	return printResult(c, cluster, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "cluster %s created; this node is %s\n", cluster.Name, cluster.Self)
 		if token, err := agentClient(c).NewToken(c.Context); err == nil && token.Command != "" {

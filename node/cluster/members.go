@@ -297,7 +297,7 @@ func (m *Members) CheckIsMember(nodeName string) error {
 }
 
 // CreateCluster makes this node the only member of a new cluster.
-func (m *Members) CreateCluster(name string) error {
+func (m *Members) CreateCluster(name string, with ...func(*store.Tx) error) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.identity != nil {
@@ -315,7 +315,7 @@ func (m *Members) CreateCluster(name string) error {
 	if err != nil {
 		return err
 	}
-	return m.save(MembershipRecord{Identity: id.Credentials, Members: []Member{m.ownMember()}})
+	return m.save(MembershipRecord{Identity: id.Credentials, Members: []Member{m.ownMember()}}, with...)
 }
 
 // Witness returns the witness with the given ID and reports whether it exists.
@@ -370,6 +370,7 @@ func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	isCopy := !m.IsTrusted()
+	isRemoved := m.IsSelfExpelled() || m.gate.Standing().IsFinal()
 	former := m.formerClustersAfterLeave()
 	err := m.db.Update(func(tx *store.Tx) error {
 		err := lease.MigrateToSingleCore(tx, standaloneConfig, func(r ha.GuestRecord) bool {
@@ -386,7 +387,7 @@ func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string
 			}
 		}
 		_, failure := formerClustersTable.Put(tx, store.SingletonKey, former)
-		return errors.Join(err, failure, records.ForgetReplicationOfAbsentGuests(tx))
+		return errors.Join(err, failure, records.ForgetReplicationOfAbsentGuests(tx), leaveSettings(tx, m.record.Identity.Cluster, isRemoved))
 	})
 	if err != nil {
 		return fmt.Errorf("forget the cluster: %w", err)

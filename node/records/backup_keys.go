@@ -31,7 +31,7 @@ func RetireKeys(tx *store.Tx, old, next Setting) error {
 			continue
 		}
 
-		key := fmt.Sprintf("%s%x", RetiredKeyPrefix, sha256.Sum256([]byte(target.URL+"\x00"+target.Key)))
+		key := RetiredKeyPrefix + keyID(target)
 		_, err := Backups.Get(tx, key)
 		if errors.Is(err, store.ErrNotFound) {
 			_, err = Backups.Put(tx, key, BackupCatalogEntry{Changed: old.Changed, Target: &target})
@@ -41,6 +41,24 @@ func RetireKeys(tx *store.Tx, old, next Setting) error {
 		}
 	}
 	return nil
+}
+
+// FormerSiteKeys is like the entries of RetiredKeyPrefix for the keys of a site that this host has left. No other node gets them.
+var FormerSiteKeys = store.NewTable[BackupTarget]("former-site-keys")
+
+// KeepKeysLocally adds the generated keys of an entry of the backup catalog to FormerSiteKeys.
+func KeepKeysLocally(tx *store.Tx, entry BackupCatalogEntry) error {
+	for _, target := range generatedKeysOf(entry.AsSetting()) {
+		_, err := FormerSiteKeys.Put(tx, keyID(target), target)
+		if err != nil {
+			return fmt.Errorf("keep the key of %s: %w", target.URL, err)
+		}
+	}
+	return nil
+}
+
+func keyID(target BackupTarget) string {
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(target.URL+"\x00"+target.Key)))
 }
 
 // generatedKeysOf returns each generated key of each version of a backup target, with its URL.

@@ -107,14 +107,23 @@ func (c *Catalog) targets() (list []records.BackupTarget, err error) {
 // a drive may be mounted elsewhere now.
 func (c *Catalog) retiredKeys(url string) ([]string, error) {
 	var fromURL, others []string
-	err := c.list(records.RetiredKeyPrefix, func(r records.BackupCatalogEntry) {
-		if r.Target.URL == url {
-			fromURL = append(fromURL, r.Target.Key)
+	add := func(target records.BackupTarget) {
+		if target.URL == url {
+			fromURL = append(fromURL, target.Key)
 		} else {
-			others = append(others, r.Target.Key)
+			others = append(others, target.Key)
 		}
+	}
+
+	err := c.list(records.RetiredKeyPrefix, func(r records.BackupCatalogEntry) { add(*r.Target) })
+	formerErr := c.db.View(func(tx *store.Tx) error {
+		rows, err := records.FormerSiteKeys.List(tx, "")
+		for _, row := range rows {
+			add(row.Value)
+		}
+		return err
 	})
-	return append(fromURL, others...), err
+	return append(fromURL, others...), errors.Join(err, formerErr)
 }
 
 // target returns the named backup target. An empty name selects the only target, and fails if there

@@ -54,11 +54,32 @@ func New(base service.Base, core *lease.Driver, registry *registry.Registry, thi
 
 // Init creates a cluster with this node as its first member.
 func (s *Service) Init(ctx context.Context, clusterName string) (api.Cluster, error) {
-	if err := s.Peers.Members.CreateCluster(clusterName); err != nil {
+	var inherited []string
+	err := s.Peers.Members.CreateCluster(clusterName, func(tx *store.Tx) (err error) {
+		inherited, err = cluster.DiscardInheritance(tx, "")
+		return err
+	})
+	if err != nil {
 		return api.Cluster{}, err
 	}
+
 	s.Journal.Record(events.Info, "cluster-made", "", "cluster "+clusterName+" created")
-	return s.reporter.Cluster(ctx)
+	warnings := s.reportInheritance(inherited)
+	view, err := s.reporter.Cluster(ctx)
+	view.Warnings = append(view.Warnings, warnings...)
+	return view, err
+}
+
+// reportInheritance names the settings of a former cluster that this node has discarded.
+func (s *Service) reportInheritance(discarded []string) (warnings []string) {
+	if len(discarded) == 0 {
+		return nil
+	}
+
+	text := "this node has discarded the settings of the cluster that it has left: " + strings.Join(discarded, ", ") +
+		". Add those that its guests need again, above all a backup target"
+	s.Journal.Record(events.Warning, "setting-replaced", "", text)
+	return []string{text}
 }
 
 // NewToken creates a token with which another node can join the cluster.
@@ -87,7 +108,7 @@ func (s *Service) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	if err != nil {
 		return api.Cluster{}, err
 	}
-	mode, err := s.enter(ctx, addr, token)
+	mode, warnings, err := s.enter(ctx, addr, token)
 	if err != nil {
 		return api.Cluster{}, err
 	}
@@ -106,21 +127,29 @@ func (s *Service) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	if hasReplaced {
 		view.Exposed = s.exposures(s.Node)
 	}
+	view.Warnings = append(view.Warnings, warnings...)
 	view.Warnings = append(view.Warnings, s.describeTooOld(ctx)...) // a member's release shows only in its first records
 	return view, err
 }
 
 // enter makes this node a member and replaces its users, tokens and services with the cluster's.
-func (s *Service) enter(ctx context.Context, addr, token string) (mode ha.TiebreakerMode, err error) {
+func (s *Service) enter(ctx context.Context, addr, token string) (mode ha.TiebreakerMode, warnings []string, err error) {
 	defer s.Peers.Syncer.SuspendPeerRecordMerges()()
 	var names []string
 	for _, g := range s.Guests.List() {
 		names = append(names, g.Name())
 	}
 	admission, err := s.Peers.Members.RequestAdmission(ctx, addr, token, names)
-	var dropped []string
-	discard := func(tx *store.Tx) (err error) { dropped, err = cluster.DiscardOwnSettings(tx); return err }
-	if clusterID, roster := admission.Roster(); err == nil { // this host may have been a member before
+	clusterID, roster := admission.Roster()
+	var inherited, dropped []string
+	discard := func(tx *store.Tx) (err error) {
+		inherited, err = cluster.DiscardInheritance(tx, clusterID)
+		if err == nil {
+			dropped, err = cluster.DiscardOwnSettings(tx)
+		}
+		return err
+	}
+	if err == nil { // this host may have been a member before
 		s.adopter.setVoterID(roster)
 		err = s.adopter.votes.Forget(clusterID)
 	}
@@ -128,13 +157,13 @@ func (s *Service) enter(ctx context.Context, addr, token string) (mode ha.Tiebre
 		err = s.adopter.reloadCoreAfter(context.WithoutCancel(ctx), admission.Joins(), func() error { return s.Peers.Members.Enter(admission, discard) })
 	}
 	if mode = admission.Mode; err != nil {
-		return mode, err
+		return mode, nil, err
 	}
 	if len(dropped) > 0 {
 		s.Journal.Record(events.Warning, "cluster-joined", "",
 			"this node adopts the cluster's settings and discards its own: "+strings.Join(dropped, ", "))
 	}
-	return mode, err
+	return mode, s.reportInheritance(inherited), nil
 }
 
 // reconnect finds a member at a new address. It is needed when all hosts have changed address, so

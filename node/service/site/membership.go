@@ -3,8 +3,10 @@ package site
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"vmctl/node/api"
+	"vmctl/node/events"
 )
 
 // Membership adds what the site remembers to the commands that change its members.
@@ -33,6 +35,22 @@ func (m Membership) Join(ctx context.Context, addr, token string) (api.Cluster, 
 		view.Warnings = append(view.Warnings, lacks)
 	}
 	return view, nil
+}
+
+// Leave ends the notifications to the targets that only the other hosts have named.
+func (m Membership) Leave(ctx context.Context) error {
+	before := m.Site.settings.Notify()
+	err := m.ClusterManager.Leave(ctx)
+	m.Site.Refresh(context.WithoutCancel(ctx)) // the command can fail after its commit point
+
+	ended := slices.DeleteFunc(slices.Clone(before), func(target events.NotifyTarget) bool {
+		return slices.ContainsFunc(m.Site.settings.Notify(), target.HasSameDestination)
+	})
+	if len(ended) > 0 {
+		m.Site.Journal.Record(events.Warning, "setting-replaced", "", "this node no longer notifies the targets of the cluster that it has left: "+
+			namesOf(ended)+". List those that you need under `notify` in /etc/vmctl/vmctl.yaml, and restart the agent")
+	}
+	return err
 }
 
 // RemoveNode says what a replacement of a dead host needs, so that it can be prepared before it gets replicas.

@@ -1,0 +1,94 @@
+package site_test
+
+import (
+	"strings"
+	"testing"
+
+	"vmctl/node/cli/clitest"
+	"vmctl/node/service/agenttest"
+)
+
+// equip gives a site a pager, a threshold, a token and a backup target, all by way of host a. It returns the target's directory.
+func equip(s *agenttest.Site, p pager) (dir string) {
+	dir = s.T.TempDir()
+	s.A.Config.Thresholds.HostCPU = new(70.0)
+	setNotify(s.A, p.config())
+	clitest.MustRun(s.A, "vmctl console token clinic-token --role admin")
+	clitest.MustRun(s.A, "vmctl backup target add clinic-nas dir:"+dir)
+	settle()
+	return dir
+}
+
+// wantSettings checks whether a host has the token and the backup target of equip.
+func wantSettings(host *agenttest.Agent, want bool) {
+	host.T.Helper()
+	for _, command := range []string{"vmctl console ls", "vmctl backup target ls"} {
+		if listed := clitest.MustRun(host, command); strings.Contains(listed, "clinic-") != want {
+			host.T.Errorf("on %s, `%s` prints:\n%s", host.Node, command, listed)
+		}
+	}
+}
+
+func wantNothingOfTheSite(host *agenttest.Agent) {
+	host.T.Helper()
+	wantTargets(host)
+	wantSettings(host, false)
+	if host.Settings.Thresholds().HostCPU != nil {
+		host.T.Errorf("%s has the former site's threshold", host.Node)
+	}
+}
+
+func TestNextSiteGetsNothingOfTheFormer(t *testing.T) {
+	for _, way := range []string{"init", "join"} {
+		t.Run(way, func(t *testing.T) {
+			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+				p := newPager(t)
+				dir := equip(s, p)
+				clitest.MustRun(s.B, "vmctl cluster leave")
+				wantTargets(s.B)
+				wantSettings(s.B, true) // its guests depend on them
+				clitest.MustRun(s.B, "vmctl backup target add own dir:"+t.TempDir())
+				s.B.Restart()
+
+				other := s.AddHost("x")
+				var said string
+				if way == "init" {
+					said = clitest.Run(s.B, "vmctl cluster init next").Output()
+					join(other, s.B)
+				} else {
+					clitest.MustRun(other, "vmctl cluster init next")
+					said = clitest.Run(s.B, "vmctl cluster join --token "+clitest.Run(other, "vmctl cluster token").Stdout).Output()
+					settle()
+				}
+				if !strings.Contains(said, "backup-target/clinic-nas") || !strings.Contains(said, "clinic-token") {
+					t.Errorf("the command says: %s", said)
+				}
+				wantNothingOfTheSite(s.B)
+				wantNothingOfTheSite(other)
+				if listed := clitest.MustRun(other, "vmctl backup target ls"); !strings.Contains(listed, "own") {
+					t.Errorf("the host's own target is lost:\n%s", listed)
+				}
+
+				if clitest.Run(other, "vmctl backup target add former dir:"+dir).ExitCode == 0 {
+					t.Error("the next site has the former one's backup key")
+				}
+				clitest.MustRun(s.B, "vmctl backup target add former dir:"+dir) // it may have the last copy of the key
+			})
+		})
+	}
+}
+
+func TestRemovedHostKeepsNothingOfTheSite(t *testing.T) {
+	agenttest.WithSite(t, 3, func(t *testing.T, s *agenttest.Site) {
+		dir := equip(s, newPager(t))
+		clitest.MustRun(s.C, "vmctl node maintenance on")
+		clitest.MustRun(s.A, "vmctl cluster remove c")
+		settle() // it leaves by itself
+
+		wantNothingOfTheSite(s.C)
+		if clitest.Run(s.C, "vmctl backup target add former dir:"+dir).ExitCode == 0 {
+			t.Error("the removed host has the site's backup key")
+		}
+		wantSettings(s.B, true)
+	})
+}
