@@ -11,6 +11,7 @@ import (
 // wireSite builds what shares this host's settings with the site, and follows the other hosts'.
 func (n *Node) wireSite(_ context.Context, p *parts) error {
 	p.pools.IsEncryptedAt = n.env.IsEncrypted
+	n.base.Peers.SetEncryptionCheck(p.pools.IsStateEncrypted)
 	shared := site.New(n.base, n.settings, site.Deps{
 		Notifier: n.notifier, Pools: p.pools, Storage: p.storage, BackupDirs: p.catalog.Directories,
 		Console: p.console.OwnOptions, IsConsoleDisabled: p.console.WasDisabled,

@@ -61,9 +61,11 @@ func (x *RecordSyncer) MergeFromPeer(node string, theirs SyncMessage) error {
 // storeNewer stores the newer records of a message in one transaction, and returns the guest records among them.
 func (x *RecordSyncer) storeNewer(theirs SyncMessage) (guests map[string]records.Guest, err error) {
 	hasCatalog := !theirs.Brief && (theirs.Digest != 0 || !x.members.IsGrown()) // another node that is joining sends no digest
+	isEncrypted := x.isStateEncrypted()
 	var hasJoined bool
 	err = x.db.UpdateIfChanged(func(tx *store.Tx) (err error) {
-		guests, err = mergeTable(tx, records.Guests, theirs.Guests, func(unknown records.Guest) bool { return unknown.Removed })
+		received := guestsToStore(tx, theirs, isEncrypted)
+		guests, err = mergeTable(tx, records.Guests, received, func(unknown records.Guest) bool { return unknown.Removed })
 		if err == nil && isJoining(tx) {
 			hasJoined = hasCatalog
 			if hasCatalog {

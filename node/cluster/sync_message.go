@@ -89,6 +89,8 @@ type NodeInfo struct {
 	// is not at its default path.
 	Pools        pool.Statuses                `msgpack:"pools,omitempty"`
 	ReplicaPools map[string]map[string]string `msgpack:"replica_pools,omitempty"`
+	// IsStateEncrypted is set if the state directory is known to be on encrypted storage.
+	IsStateEncrypted bool `msgpack:"state_encrypted,omitempty"`
 	// Standbys holds, for each guest of which the node has a replica, the state of the QEMU process
 	// that waits to resume the guest. The key is the guest's UUID.
 	Standbys map[string]records.StandbyStatus `msgpack:"standbys,omitempty"`

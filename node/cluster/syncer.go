@@ -69,6 +69,8 @@ type RecordSyncer struct {
 	peers          map[string]*peerSync
 
 	offer atomic.Pointer[specs.Offer] // see Peers.SetOffer
+
+	isStateEncrypted func() bool // see Peers.SetEncryptionCheck
 }
 
 // peerSync is what the syncer knows about one other node.
@@ -95,6 +97,7 @@ func NewRecordSyncer(db *store.DB, self *LocalNode, members *Members, monitor *P
 	return &RecordSyncer{
 		db: db, self: self, members: members, monitor: monitor, detector: detector, local: local, log: log,
 		peers: map[string]*peerSync{}, tombstoneSince: map[string]time.Time{},
+		isStateEncrypted: func() bool { return false },
 	}
 }
 
@@ -271,9 +274,12 @@ func (x *RecordSyncer) messageFor(node string, brief bool) (SyncMessage, error) 
 		return SyncMessage{}, err
 	}
 	x.mu.Lock()
-	peerVersions := x.peer(node).versions
+	peerVersions, peerProtocol := x.peer(node).versions, x.peer(node).info.Protocol
 	x.mu.Unlock()
 	k, err := all.delta(peerVersions, brief)
+	if peerVersions == nil || !peerProtocol.KnowsEncryption() {
+		all.omitIncomplete(&k)
+	}
 	k.Witnesses, k.Roster, k.Node, k.State, k.Diverged = record.Witnesses, record.Roster, info, state, diverged
 	if k.Keys = &record.Keys; isJoining {
 		k.Backups = nil

@@ -8,6 +8,29 @@ import (
 	"vmctl/vm/disk"
 )
 
+// GuestFiles stands, in a list of a guest's encrypted disks, for what it has in the state directory: its spec, kernel, initrd, CD
+// images and snapshots. No disk can have this name.
+const GuestFiles = "/files"
+
+// IsStateEncrypted reports whether the state directory is known to be on encrypted storage.
+func (m *Manager) IsStateEncrypted() bool {
+	if m == nil || m.IsEncryptedAt == nil {
+		return false
+	}
+	if checked := m.isStateEncrypted.Load(); checked != nil {
+		return *checked
+	}
+	return m.IsEncryptedAt(m.stateDir)
+}
+
+// EncryptedFiles ends a list of a guest's encrypted disks on this host.
+func (m *Manager) EncryptedFiles() []string {
+	if m.IsStateEncrypted() {
+		return []string{GuestFiles}
+	}
+	return nil
+}
+
 // IsEncrypted reports whether a file, which need not exist yet, is known to be on encrypted storage. For a file in a pool, that
 // is as of the last Refresh.
 func (m *Manager) IsEncrypted(ctx context.Context, path string) bool {
@@ -30,8 +53,13 @@ func (m *Manager) IsEncrypted(ctx context.Context, path string) bool {
 	return isEncrypted
 }
 
-// UnencryptedText says why a copy of a guest's disk may not go to a place, and how the user can allow it.
+// UnencryptedText says why a copy of a guest's disk, or of its GuestFiles, may not go to a place, and how the user can allow it.
 func UnencryptedText(guest, diskName, place string) string {
-	return fmt.Sprintf("disk %s would go from encrypted storage to %s, which is not known to be encrypted; "+
-		"`vmctl vm set %s --allow-unencrypted` accepts that", diskName, place, guest)
+	what := "disk " + diskName
+	if diskName == GuestFiles {
+		what = "its spec, boot files and snapshots"
+		place = "the state directory of " + place
+	}
+	return fmt.Sprintf("%s would go from encrypted storage to %s, which is not known to be encrypted; "+
+		"`vmctl vm set %s --allow-unencrypted` accepts that", what, place, guest)
 }

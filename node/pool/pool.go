@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"vmctl/node/model"
@@ -60,6 +61,8 @@ type Manager struct {
 	defaults       records.Settings[string]
 	deferred       records.Settings[deferredDeletion]
 	onLeft         func(text string)
+
+	isStateEncrypted atomic.Pointer[bool] // as of the last check that has succeeded
 
 	changeMu sync.Mutex // serializes the changes of pools
 

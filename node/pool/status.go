@@ -123,6 +123,9 @@ func (m *Manager) check(ctx context.Context, name string, pool definition) Statu
 		if err == nil && m.IsEncryptedAt != nil {
 			status.IsEncrypted = m.IsEncryptedAt(strings.TrimPrefix(pool.location(), "dir:"))
 		}
+		if err == nil && name == specs.LocalPool {
+			m.isStateEncrypted.Store(new(status.IsEncrypted))
+		}
 		return status, err
 	})
 	if status.Name, status.Location, status.ID, status.Shared = name, pool.location(), pool.ID, pool.Shared; err != nil {

@@ -69,6 +69,12 @@ type Guest struct {
 	// AfterShutdown is set once the running guest has been asked to shut down, and is nevertheless meant to run. Like that
 	// request, it lasts through migrations and failovers, until the guest boots.
 	AfterShutdown AfterShutdown `msgpack:"after_shutdown,omitempty" json:",omitempty"`
+	// IsFromEncrypted is set once a host with an encrypted state directory has sent the record; see ToStore.
+	IsFromEncrypted bool `msgpack:"from_encrypted,omitempty" json:",omitempty"`
+	// LacksSecrets is set in a copy that has placeholders for its specs.Secrets. A node with such a copy holds no replica.
+	LacksSecrets bool `msgpack:"lacks_secrets,omitempty" json:",omitempty"`
+	// AwaitsSecrets is set in a copy whose node may store the secrets, but has none or those of an earlier version.
+	AwaitsSecrets bool `msgpack:"awaits_secrets,omitempty" json:",omitempty"`
 }
 
 // OwnProtection returns the protection that the user has configured. During a migration, the spec may have a higher level.
@@ -143,11 +149,14 @@ type Migration struct {
 }
 
 // NewerThan reports whether guest record r supersedes other. Of two copies of the same version, the
-// one with more settings wins, because a node on an older release drops unknown settings from its
-// copy.
+// one with the secrets wins, and then the one with more settings, because a node on an older release drops
+// unknown settings from its copy.
 func (r Guest) NewerThan(other Guest) bool {
 	if r.Epoch != other.Epoch || r.Version != other.Version {
 		return r.Epoch > other.Epoch || r.Epoch == other.Epoch && r.Version > other.Version
+	}
+	if r.HasCurrentSecrets() != other.HasCurrentSecrets() {
+		return r.HasCurrentSecrets()
 	}
 	return r.newerSettings() > other.newerSettings()
 }
@@ -245,9 +254,14 @@ type GuestRecordVersion struct {
 	Removed       bool   `msgpack:"r,omitempty"`
 }
 
-// VersionOf returns the version of a record.
+// VersionOf returns the version of a record. A copy that lacks its secrets is outdated only while it awaits them, because the
+// other nodes send a record until its version is equal.
 func VersionOf(record Guest) GuestRecordVersion {
-	return GuestRecordVersion{record.Epoch, record.Version, record.newerSettings(), record.Removed}
+	version := GuestRecordVersion{record.Epoch, record.Version, record.newerSettings(), record.Removed}
+	if record.AwaitsSecrets {
+		version.NewerSettings = -1
+	}
+	return version
 }
 
 // NewerThan reports whether v supersedes other, by the same rule as Guest.NewerThan.

@@ -30,6 +30,9 @@ func (s *partnerClient) sendCurrentBootFiles(ctx context.Context) error {
 // SendBootFiles sends the kernel, initrd and CD images of spec that the partner is missing. spec may
 // be a new spec that has not been stored yet.
 func (s *partnerClient) SendBootFiles(ctx context.Context, spec specs.Spec) error {
+	if err := s.checkKnowsEncryption(ctx); err != nil {
+		return err
+	}
 	return s.sendBootFilesTo(ctx, s.ReplicaNode(), spec)
 }
 
@@ -109,7 +112,7 @@ const (
 )
 
 // serveBoot receives the guest's kernel, initrd and CD images from the guest's owner.
-func (h *Service) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello) {
+func (h *Service) serveBoot(ctx context.Context, conn *wire.Conn, hello wire.Hello) {
 	conn.SetTimeouts(time.Minute, 10*time.Second)
 	var offered, missing []records.BootFile
 	var dir string
@@ -127,6 +130,9 @@ func (h *Service) serveBoot(_ context.Context, conn *wire.Conn, hello wire.Hello
 		defer s.replicaMu.Unlock()
 		if now := s.guest.State(); now.IsOwner() || now.Record().NeedsNoReplica || len(offered) > maxBootFiles {
 			return nil, refuse(model.Conflict, "this node does not need these boot files")
+		}
+		if err := s.checkMayStoreFiles(ctx, hello.Node); err != nil {
+			return nil, err
 		}
 		dir = s.guest.Layout.BootFilesDir()
 		var wanted records.MissingBootFiles

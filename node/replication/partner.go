@@ -81,7 +81,8 @@ func (s *partnerClient) checkKnowsEncryption(ctx context.Context) error {
 	return errors.New(pool.UnencryptedText(spec.Name, encrypted[0], "node "+node))
 }
 
-// encryptedDisks returns the disks of spec whose new copies must be on encrypted storage, because they are here.
+// encryptedDisks returns the disks of spec whose new copies must be on encrypted storage, because they are here. They may
+// include pool.GuestFiles.
 func (s *partnerClient) encryptedDisks(ctx context.Context, spec specs.Spec) (names []string) {
 	if spec.Protection.AllowUnencrypted {
 		return nil
@@ -92,7 +93,7 @@ func (s *partnerClient) encryptedDisks(ctx context.Context, spec specs.Spec) (na
 			names = append(names, d.Name)
 		}
 	}
-	return names
+	return append(names, s.host.Pools.EncryptedFiles()...)
 }
 
 // firstContactWait is how long a new agent waits for its partner. Its lease may have come from the third vote.

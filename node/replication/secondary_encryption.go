@@ -6,10 +6,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"vmctl/node/model"
 	"vmctl/node/pool"
 	"vmctl/node/records"
+	"vmctl/node/replication/checkpoint"
+	"vmctl/node/state"
 )
 
 // checkStaysEncrypted refuses to create on unencrypted storage the replica of a disk that the owner has on encrypted storage, or
@@ -23,6 +26,49 @@ func (s *Secondary) checkStaysEncrypted(ctx context.Context, request records.Ope
 
 	s.host.refusedUnencrypted.Store(s.guest.ID, request)
 	return refuse(model.Conflict, "%s", why)
+}
+
+// checkMayStoreFiles is like checkStaysEncrypted for the boot files, which arrive before the request for a replica.
+func (s *Secondary) checkMayStoreFiles(ctx context.Context, sender string) error {
+	var request records.OpenReplicaRequest
+	if s.host.Peers.Info(sender).IsStateEncrypted {
+		request.Encrypted = []string{pool.GuestFiles}
+	}
+
+	if s.whyNotEncrypted(ctx, request) == "" {
+		return nil // a refusal of the disks still holds
+	}
+	return s.checkStaysEncrypted(ctx, request)
+}
+
+// reconcileWithSecrets is reconcile for a node whose record of the guest may lack the secrets. A failover boots from that record.
+func (s *Secondary) reconcileWithSecrets(ctx context.Context, owner string, request records.OpenReplicaRequest) (*checkpoint.Replica, error) {
+	err := s.fetchSecrets(ctx, owner)
+	if err != nil {
+		return nil, err
+	}
+
+	replica, err := s.reconcile(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	return replica, s.fetchSecrets(ctx, owner) // new secrets may have arrived before this node had the disks
+}
+
+func (s *Secondary) fetchSecrets(ctx context.Context, owner string) error {
+	lacks, err := records.AwaitSecrets(s.host.DB, s.guest.ID)
+	if err != nil || !lacks {
+		return err
+	}
+
+	s.host.Peers.TriggerSyncWith(owner)
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	err = s.guest.Await(ctx, func(now *state.State) bool { return !now.Record().LacksSecrets })
+	if err != nil {
+		return refuse(model.Conflict, "this node has not received the guest's whole spec yet")
+	}
+	return nil
 }
 
 // missingEncryption says why checkStaysEncrypted would refuse the request again that it has refused last, or returns "".
@@ -75,6 +121,10 @@ func (s *Secondary) whyNotEncrypted(ctx context.Context, request records.OpenRep
 			place = "pool " + name
 		}
 		return pool.UnencryptedText(s.guest.Name(), d.Name, place+" of node "+s.guest.NodeName())
+	}
+
+	if slices.Contains(encrypted, pool.GuestFiles) && !s.host.Pools.IsStateEncrypted() && !now.LocalState().HasDisks() {
+		return pool.UnencryptedText(s.guest.Name(), pool.GuestFiles, "node "+s.guest.NodeName())
 	}
 	return ""
 }

@@ -466,7 +466,7 @@ func (s *Secondary) prepare(ctx context.Context, from ha.NodeID, request records
 	}
 	s.retainAfterCrash(request)
 	if !request.InSync {
-		return s.reconcile(ctx, request)
+		return s.reconcileWithSecrets(ctx, string(from), request)
 	}
 	if damage := s.examineLocked(ctx); damage != nil {
 		return nil, refuse(model.Conflict, "the replica is damaged: %v", damage)

@@ -340,7 +340,7 @@ func (s *Secondary) prepareSeed(ctx context.Context, from ha.NodeID, request rec
 	if err := s.retainBeforeAlteration(request); err != nil {
 		return nil, err
 	}
-	return s.reconcile(ctx, request)
+	return s.reconcileWithSecrets(ctx, string(from), request)
 }
 
 // seedCandidate is the result of Secondary.candidate for a seed. A final one is the replica of a seat that begins in sync.

@@ -240,6 +240,7 @@ func (g *Guest) updateRecord(transact func(func(*store.Tx) error) error, mayWrit
 		}
 		change(&record)
 		record.Version++
+		record.AwaitsSecrets = false // no other copy of this version can come
 		_, err = records.Guests.Put(tx, g.ID, record)
 		return err
 	})

@@ -79,7 +79,8 @@ func (st standing) withFormerSettings(theirs, former specs.Spec) specs.Spec {
 func (w *worker) reportLeftOut(st standing, point offsite.Point) []string {
 	warnings := w.Cloner.ReportLeftOut(w.id, point.Record, "what it was at site "+st.claim.Site)
 	if st.source == nil && st.claim.Former != nil {
-		warnings = append(warnings, w.Cloner.ReportLeftOut(w.id, snapshot.Record{Spec: *st.claim.Former}, "what it was when it left")...)
+		former := st.claim.Former.WithSecrets(point.Record.Spec.Secrets()) // the claim has none to compare
+		warnings = append(warnings, w.Cloner.ReportLeftOut(w.id, snapshot.Record{Spec: former}, "what it was when it left")...)
 	}
 	return warnings
 }

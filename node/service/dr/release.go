@@ -43,10 +43,11 @@ func (w *worker) release(ctx context.Context, st standing) error {
 	return w.claims.amend(w.id, claim.Tenure, func(c *offsite.Claim) { c.Stage, c.Former, c.Kept = offsite.Released, claim.Former, claim.Kept })
 }
 
-// formerSpec returns the spec of this site's former guest, which a user can still change, or nil.
+// formerSpec returns the spec of this site's former guest, which a user can still change, or nil. It has no secrets, because
+// all nodes store it in the claim.
 func (st standing) formerSpec() *specs.Spec {
 	if st.hasOwnGuest() {
-		return new(st.guest.State().Record().OwnSpec())
+		return new(st.guest.State().Record().OwnSpec().WithoutSecrets())
 	}
 	return st.claim.Former
 }

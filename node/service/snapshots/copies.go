@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"vmctl/node/api"
+	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/snapshot"
 	"vmctl/store"
@@ -149,6 +151,19 @@ func (s *Stores) awaitsEncryptedReplica(guestID, partner string) bool {
 
 	encrypted, err := records.DisksEncryptedOn(s.db, guestID, func(string) bool { return true })
 	return err != nil || len(encrypted) > 0
+}
+
+// checkStaysEncrypted refuses to fetch a snapshot from an encrypted host to one that is not, and has no part in the guest.
+func (s *Stores) checkStaysEncrypted(snap storedSnapshot) error {
+	spec, hasPart := snap.Spec, false
+	if g := s.Guests.Get(snap.VM); g != nil {
+		spec = g.Spec()
+		hasPart = g.IsOwner() || g.State().LocalState().HasDisks()
+	}
+	if hasPart || spec.Protection.AllowUnencrypted || !slices.ContainsFunc(snap.nodes, s.Peers.WouldLoseEncryption) {
+		return nil
+	}
+	return api.Errorf(api.Unsafe, "%s", pool.UnencryptedText(spec.Name, pool.GuestFiles, "node "+s.Node))
 }
 
 // needsCopy reports whether the guest's partner should have a copy of a local snapshot.

@@ -153,6 +153,9 @@ func (s *Stores) fetch(ctx context.Context, snap storedSnapshot) (storedSnapshot
 	if snap.isOn(s.Node) {
 		return snap, nil
 	}
+	if err := s.checkStaysEncrypted(snap); err != nil {
+		return snap, err
+	}
 	store, err := s.Local.Open(ctx)
 	if err != nil {
 		return snap, err

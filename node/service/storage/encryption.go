@@ -12,7 +12,8 @@ import (
 	"vmctl/vm/specs"
 )
 
-// EncryptedDisks returns the names of the disks that this node has, as the owner or as a replica, on encrypted storage.
+// EncryptedDisks returns the names of the disks that this node has, as the owner or as a replica, on encrypted storage. They
+// may include pool.GuestFiles.
 func (s *Service) EncryptedDisks(ctx context.Context, g *guest.Guest) (names []string) {
 	if !g.IsOwner() && !g.State().LocalState().HasDisks() {
 		return nil
@@ -23,7 +24,7 @@ func (s *Service) EncryptedDisks(ctx context.Context, g *guest.Guest) (names []s
 			names = append(names, d.Name)
 		}
 	}
-	return names
+	return append(names, s.pools.EncryptedFiles()...)
 }
 
 // DisksInEncryptedPools is like EncryptedDisks for a spec, whose guest need not exist yet.
@@ -33,7 +34,7 @@ func (s *Service) DisksInEncryptedPools(spec specs.Spec) (names []string) {
 			names = append(names, d.Name)
 		}
 	}
-	return names
+	return append(names, s.pools.EncryptedFiles()...)
 }
 
 // WhyUnencryptedOn returns "" if another node has, or would create, its copies of the named disks on encrypted storage, or if the
@@ -69,6 +70,10 @@ func (s *Service) whyUnencryptedOn(node string, spec specs.Spec, disks []string,
 		if !status.IsEncrypted || (isElsewhere && pooled == "") { // a node reports only on its pools
 			return pool.UnencryptedText(spec.Name, d.Name, "node "+node)
 		}
+	}
+
+	if slices.Contains(disks, pool.GuestFiles) && !info.IsStateEncrypted {
+		return pool.UnencryptedText(spec.Name, pool.GuestFiles, "node "+node)
 	}
 	return ""
 }

@@ -238,6 +238,7 @@ func (s *Service) DiskWarnings(g *guest.Guest, diskName string) (warnings []stri
 // Advertise adds this host's pools and free space to the node's info.
 func (s *Service) Advertise(info *cluster.NodeInfo) {
 	info.Pools, info.ReplicaPools = s.pools.Statuses(), s.replicaPools()
+	info.IsStateEncrypted = s.pools.IsStateEncrypted()
 	if free, err := s.Space.UnreservedBytes(s.StateDir); err == nil {
 		info.FreeDiskBytes, info.OvercommittedBytes = free, s.Space.OvercommittedBytes()
 	}

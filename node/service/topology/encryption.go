@@ -8,6 +8,7 @@ import (
 	"vmctl/ha/placement"
 	"vmctl/node/api"
 	"vmctl/node/guest"
+	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/vm/specs"
 )
@@ -57,7 +58,7 @@ func (s *Service) CheckReplicaEncryption(ctx context.Context, verb string, spec 
 	encrypted := s.storage.DisksInEncryptedPools(spec)
 	if g != nil {
 		encrypted = slices.DeleteFunc(encrypted, func(name string) bool {
-			return slices.ContainsFunc(g.Spec().Disks, func(d specs.Disk) bool { return d.Name == name })
+			return name == pool.GuestFiles || slices.ContainsFunc(g.Spec().Disks, func(d specs.Disk) bool { return d.Name == name })
 		})
 	}
 	if g != nil && !hasReplica {
