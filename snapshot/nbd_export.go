@@ -85,7 +85,7 @@ func (l *InstantRestoreDisk) Size() int64 { return l.Disk.Size }
 
 // ReadAt implements nbd.Device.
 func (l *InstantRestoreDisk) ReadAt(p []byte, off int64) (int, error) {
-	err := l.retry(sparse.Between(off, off+int64(len(p))), func(stream *repository.SnapshotStreamReader) error {
+	err := l.retry(l.ctx, sparse.Between(off, off+int64(len(p))), func(stream *repository.SnapshotStreamReader) error {
 		if policy := l.lossPolicy.Load(); policy != nil {
 			return policy.read(stream, p, off)
 		}
@@ -107,7 +107,7 @@ func (l *InstantRestoreDisk) ReadAt(p []byte, off int64) (int, error) {
 // NextDataRange implements nbd.SparseDevice. Like ReadAt, it blocks until the snapshot is readable.
 func (l *InstantRestoreDisk) NextDataRange(from int64) (start, end int64, err error) {
 	var run sparse.Range
-	err = l.retry(sparse.Between(from, l.Size()), func(stream *repository.SnapshotStreamReader) (err error) {
+	err = l.retry(l.ctx, sparse.Between(from, l.Size()), func(stream *repository.SnapshotStreamReader) (err error) {
 		if run, err = stream.NextDataRange(from); errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -125,7 +125,7 @@ func (l *InstantRestoreDisk) NextDataRange(from int64) (start, end int64, err er
 
 // DataRanges implements disk.MappedReader. Like ReadAt, it blocks until the snapshot is readable.
 func (l *InstantRestoreDisk) DataRanges(within sparse.Range) (ranges sparse.Ranges, err error) {
-	err = l.retry(within, func(stream *repository.SnapshotStreamReader) (err error) {
+	err = l.retry(l.ctx, within, func(stream *repository.SnapshotStreamReader) (err error) {
 		ranges, err = stream.DataRanges(within)
 		return err
 	})
@@ -135,9 +135,25 @@ func (l *InstantRestoreDisk) DataRanges(within sparse.Range) (ranges sparse.Rang
 	return ranges, err
 }
 
-// retry calls read until it succeeds. It returns nbd.ErrCloseWithoutReply if the context passed to NBDExports
+// RangesToStream is like DataRanges, but gives nothing up: all of an abandoned snapshot counts as data. QEMU then asks for the parts
+// that it lacks, and only those are listed as lost.
+func (l *InstantRestoreDisk) RangesToStream(ctx context.Context, within sparse.Range) (ranges sparse.Ranges, err error) {
+	err = l.retry(ctx, sparse.Range{}, func(stream *repository.SnapshotStreamReader) (err error) {
+		ranges, err = stream.DataRanges(within)
+		return err
+	})
+	if errors.Is(err, errAbandoned) {
+		return sparse.Ranges{within}, nil
+	}
+	if err != nil {
+		return nil, context.Cause(ctx)
+	}
+	return ranges, nil
+}
+
+// retry calls read until it succeeds. It returns nbd.ErrCloseWithoutReply if ctx
 // is done first, and errAbandoned if the wanted range is given up.
-func (l *InstantRestoreDisk) retry(wanted sparse.Range, read func(*repository.SnapshotStreamReader) error) error {
+func (l *InstantRestoreDisk) retry(ctx context.Context, wanted sparse.Range, read func(*repository.SnapshotStreamReader) error) error {
 	answered, counted := false, false // guarded by l.mu
 	stallTimer := time.AfterFunc(stallThreshold, func() {
 		l.mu.Lock()
@@ -159,7 +175,7 @@ func (l *InstantRestoreDisk) retry(wanted sparse.Range, read func(*repository.Sn
 			return errAbandoned
 		}
 		began := time.Now()
-		err := l.readOnce(read, timeout)
+		err := l.readOnce(ctx, read, timeout)
 		if err == nil {
 			return nil
 		}
@@ -169,14 +185,14 @@ func (l *InstantRestoreDisk) retry(wanted sparse.Range, read func(*repository.Sn
 		l.mu.Lock()
 		l.lastErr, l.stream = err, nil
 		l.mu.Unlock()
-		if !wait.Sleep(l.ctx, readRetryInterval) {
+		if !wait.Sleep(ctx, readRetryInterval) {
 			return nbd.ErrCloseWithoutReply
 		}
 	}
 }
 
-func (l *InstantRestoreDisk) readOnce(read func(*repository.SnapshotStreamReader) error, timeout time.Duration) error {
-	ctx, cancel := context.WithTimeoutCause(l.ctx, timeout, errNoResponse)
+func (l *InstantRestoreDisk) readOnce(ctx context.Context, read func(*repository.SnapshotStreamReader) error, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, errNoResponse)
 	defer cancel()
 	l.mu.Lock()
 	stream := l.stream

@@ -35,6 +35,7 @@ type exportFixture struct {
 	key           string
 	content       []byte
 	stop          func()
+	export        *InstantRestoreDisk
 }
 
 func (l *exportFixture) must(err error) {
@@ -95,6 +96,7 @@ func (l *exportFixture) serve() {
 	done := make(chan error, 1)
 	server := nbd.NewServer(export.NBDExports(ctx), slog.New(slog.DiscardHandler))
 	go func() { done <- server.Serve(ctx, listener) }()
+	l.export = export
 	l.stop = func() { cancel(); l.must(<-done) }
 }
 
@@ -152,21 +154,18 @@ func runFromSnapshot(t *testing.T, setBacking func(image, socket string) error) 
 			t.Errorf("%s, the image differs from the snapshot plus later writes: %v %s", when, err, out)
 		}
 	}
-	reports, cut := 0, false
-	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.StreamFromBacking(t.Context(), func(done, total int64) {
-		if reports++; !cut && done < total {
-			cut = true
-			l.stop()
-			l.serve()
-			// Let the block job copy everything while no agent attends it. QEMU must not crash when its
-			// block nodes are listed in that state.
-			for jobs := make([]struct{ Status string }, 1); len(jobs) > 0 && jobs[0].Status != "pending"; {
-				l.must(qemu.Execute(t.Context(), "query-jobs", nil, &jobs))
-			}
-			l.must(qemu.Execute(t.Context(), "query-named-block-nodes", map[string]any{"flat": true}, nil))
-			checkImage("before the end of the job")
-		}
-	}))
+	reports := 0
+	stream := vm.Stream{NBDSocket: filepath.Join(l.dir, "nbd")}
+	stream.DataRanges = func(ctx context.Context, within sparse.Range) (sparse.Ranges, error) {
+		return l.export.RangesToStream(ctx, within)
+	}
+	stream.Progress = func(int64, int64) {
+		reports++
+		l.stop()
+		l.serve()
+		checkImage("before the copy")
+	}
+	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.StreamFromBacking(t.Context(), stream))
 	l.stop()
 	checkImage("after the job")
 	write(9 << 20)
@@ -175,10 +174,12 @@ func runFromSnapshot(t *testing.T, setBacking func(image, socket string) error) 
 	if info, err := (disk.QEMUImg{}).Info(t.Context(), image); err != nil || info.Backing != "" {
 		t.Errorf("the disk still has the backing file %q: %v", info.Backing, err)
 	}
-	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.StreamFromBacking(t.Context(), func(int64, int64) { t.Error("the disk was streamed a second time") }))
+	l.must(vm.BlockDevice{Monitor: qemu, Name: "disk0"}.StreamFromBacking(t.Context(), stream))
 	l.must(qemu.Execute(t.Context(), "quit", nil, nil))
 	checkImage("in the end")
-	t.Logf("%d progress reports, interrupted: %v", reports, cut)
+	if reports != 1 {
+		t.Errorf("the disk was streamed %d times", reports)
+	}
 	return image
 }
 
@@ -225,3 +226,33 @@ func TestReadsWaitForBackend(t *testing.T) {
 }
 
 const size = 32 << 20
+
+// The stream's own look at the map must not list as lost what the image may have already.
+func TestAbandonedSnapshotIsStreamedWithoutLosses(t *testing.T) {
+	export := &InstantRestoreDisk{Disk: Disk{Name: "disk0", Size: size}}
+	export.SetLossPolicy(&LossPolicy{IsAbandoned: true, Accept: func(lost sparse.Ranges, _ error) error {
+		t.Errorf("%v was given up", lost)
+		return nil
+	}})
+
+	whole := sparse.Between(0, size)
+	ranges, err := export.RangesToStream(t.Context(), whole)
+	if err != nil || !ranges.Covers(whole.Start, whole.End) {
+		t.Errorf("got %v, %v", ranges, err)
+	}
+}
+
+// A guest's removal or start must not wait for the backup target.
+func TestWaitForTheMapEndsWithItsContext(t *testing.T) {
+	bubbletest.Test(t, func(t *testing.T) {
+		export := &InstantRestoreDisk{OpenStore: func(context.Context) (*Store, error) { return nil, repository.ErrUnreachable }}
+		export.NBDExports(t.Context())
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+
+		_, err := export.RangesToStream(ctx, sparse.Between(0, size))
+		if !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v", err)
+		}
+	})
+}

@@ -209,7 +209,7 @@ func TestStreamedOverlayKeepsUnflushedWrites(t *testing.T) {
 	g.offsets = []int{43}
 	g.start(realPlatform(t))
 
-	must(t, g.StreamFromBacking(t.Context(), 0, func(int64, int64) { g.commitAt(1) }))
+	must(t, g.StreamFromBacking(t.Context(), 0, streamEverything(t, func(int64, int64) { g.commitAt(1) })))
 	must(t, os.Remove(base))
 	g.commitAt(50)
 	g.killAndCheck()

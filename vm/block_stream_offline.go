@@ -29,7 +29,7 @@ type OfflineStream struct {
 }
 
 // StreamFromBacking is like BlockDevice.StreamFromBacking, for the qcow2 image at path. The image is closed when it returns.
-func (s OfflineStream) StreamFromBacking(ctx context.Context, diskName, path string, progress func(done, total int64)) (err error) {
+func (s OfflineStream) StreamFromBacking(ctx context.Context, diskName, path string, stream Stream) (err error) {
 	if err := disk.CheckSelfContained(path, "qcow2", s.Layout.InstantRestoreNBDSocket(), diskName); err != nil {
 		return err
 	}
@@ -72,5 +72,26 @@ func (s OfflineStream) StreamFromBacking(ctx context.Context, diskName, path str
 		return err
 	}
 	defer monitor.Close()
-	return BlockDevice{Monitor: monitor, Name: diskName}.StreamFromBacking(ctx, progress)
+
+	stream.NBDSocket = s.Layout.offlineStreamNBDSocket() // the end of the guest's last QEMU may still remove that one's socket
+	defer os.Remove(stream.NBDSocket)
+	if err := startNBDServerOutside(ctx, monitor, stream.NBDSocket); err != nil {
+		return fmt.Errorf("stream disk %s: %w", diskName, err)
+	}
+	return BlockDevice{Monitor: monitor, Name: diskName}.StreamFromBacking(ctx, stream)
+}
+
+// startNBDServerOutside makes QEMU serve a socket that it cannot create from within its sandbox.
+func startNBDServerOutside(ctx context.Context, monitor *qmp.Client, socket string) error {
+	listener, err := sandbox.Listen(socket)
+	if err != nil {
+		return err
+	}
+	defer listener.Close()
+
+	const name = "nbd-server"
+	if err := monitor.ExecuteWithFile(ctx, "getfd", qmpObject{"fdname": name}, nil, listener); err != nil {
+		return err
+	}
+	return monitor.Execute(ctx, "nbd-server-start", qmpObject{"addr": qmpObject{"type": "fd", "data": qmpObject{"str": name}}}, nil)
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"vmctl/store/needtest"
+	"vmctl/store/sparse"
 	"vmctl/vm/disk"
 	"vmctl/vm/qmp/qmptest"
 	"vmctl/vm/sandbox"
@@ -24,6 +25,12 @@ func runImageTool(t *testing.T, args ...string) string {
 		t.Fatalf("%q: %v: %s", args, err, out)
 	}
 	return string(out)
+}
+
+// streamEverything returns a Stream that knows of no hole in the backing image.
+func streamEverything(t *testing.T, progress func(done, total int64)) Stream {
+	everything := func(_ context.Context, within sparse.Range) (sparse.Ranges, error) { return sparse.Ranges{within}, nil }
+	return Stream{DataRanges: everything, NBDSocket: filepath.Join(shortDir(t), "nbd"), Progress: progress}
 }
 
 // A drive that fails at the end of a stream must leave the image with its backing file, and the stream with an error.
@@ -45,8 +52,9 @@ func TestStreamOnAFailingDrive(t *testing.T) {
 			if err := qemu.Execute(t.Context(), "blockdev-add", qmpObject{"driver": "qcow2", "node-name": nodes.Format, "file": drive}, nil); err != nil {
 				t.Fatal(err)
 			}
+			stream := streamEverything(t, func(int64, int64) {})
 			for attempt := range 2 {
-				if err := (BlockDevice{Monitor: qemu, SlotNumber: 1, Name: "data"}).StreamFromBacking(t.Context(), func(int64, int64) {}); err == nil {
+				if err := (BlockDevice{Monitor: qemu, SlotNumber: 1, Name: "data"}).StreamFromBacking(t.Context(), stream); err == nil {
 					t.Errorf("attempt %d has succeeded", attempt)
 				}
 			}
@@ -70,13 +78,13 @@ func TestOfflineStreamStoresItsProgress(t *testing.T) {
 	defer cancel()
 	runImageTool(t, "qemu-nbd", "--fork", "-r", "-f", "raw", "-x", disk.Qcow2ExportSuffix, "-k", socket, base) // exits with its client
 	var stored string
-	err := stream.StreamFromBacking(ctx, "", image, func(done, _ int64) {
+	err := stream.StreamFromBacking(ctx, "", image, streamEverything(t, func(done, _ int64) {
 		if done > 200<<20 {
 			alone := fmt.Sprintf(`json:{"driver": "qcow2", "backing": null, "file": {"driver": "file", "filename": %q}}`, image)
 			stored = runImageTool(t, "qemu-img", "map", "-U", "--output=json", "--max-length=64k", alone)
 			cancel()
 		}
-	})
+	}))
 	if !strings.Contains(stored, `"present": true`) {
 		t.Errorf("the first cluster is not stored after 200 MiB: %s (%v)", stored, err)
 	}

@@ -124,6 +124,8 @@ func (l Layout) AttachmentSocket(slot int) string {
 
 func (l Layout) offlineStreamQMPSocket() string { return filepath.Join(l.Runtime, "fill.sock") }
 
+func (l Layout) offlineStreamNBDSocket() string { return filepath.Join(l.Runtime, "fnbd.sock") }
+
 // OutputBufferSockets returns the paths of a NIC's output buffering sockets. QEMU writes outgoing
 // frames to fromQEMU and reads released frames from toQEMU.
 func (l Layout) OutputBufferSockets(nicNumber int) (fromQEMU, toQEMU string) {

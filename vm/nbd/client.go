@@ -45,7 +45,7 @@ type call struct {
 // Extent is a run of bytes with the same block status.
 type Extent struct {
 	Length int64
-	Zero   bool // reads as zeroes, or is clean in the dirty bitmap
+	Zero   bool // reads as zeroes, is clean in the dirty bitmap, or needs no backing file
 }
 
 // Dial connects to the named NBD export on a Unix socket. ctx applies only to the handshake. The

@@ -86,8 +86,11 @@ const stateDirty = 1
 
 // isZero converts an extent's status flags to Extent.Zero for the client's metadata context.
 func (c *Client) isZero(status uint32) bool {
-	if c.metaContext == baseAllocation {
+	switch c.metaContext {
+	case baseAllocation:
 		return status&stateZero != 0
+	case allocationDepth:
+		return status < backingDepth
 	}
 	return status&stateDirty == 0
 }

@@ -13,8 +13,10 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/operation"
 	"vmctl/node/records"
+	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/node/task"
+	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 	"vmctl/vm"
 	"vmctl/vm/nbd"
@@ -51,7 +53,7 @@ func (ir *InstantRestorer) serveFromBackup(ctx context.Context, g *guest.Guest, 
 	}
 	served := make(chan error, 1)
 	go func() { served <- nbd.NewServer(exports, g.Log).Serve(ctx, listener) }()
-	err = ir.streamUntilDone(ctx, g, headStartFor(from.Disks))
+	err = ir.streamUntilDone(ctx, g, disks)
 	cancel()
 	return errors.Join(err, <-served)
 }
@@ -86,33 +88,17 @@ const (
 // errInterrupted means that streaming must wait a moment, because the guest starts, stops or is busy.
 var errInterrupted = errors.New("streaming has been interrupted")
 
-// headStartFor returns how long a guest runs before its disks are streamed. A stream job keeps QEMU's main loop busy even in holes,
-// which halves the speed of a boot. Small disks are done before that matters.
-func headStartFor(disks []records.DiskSize) time.Duration {
-	if slices.ContainsFunc(disks, func(d records.DiskSize) bool { return d.Size > 256<<30 }) {
-		return 30 * time.Second
-	}
-	return 0
-}
-
 // streamUntilDone runs block streaming, whether or not the guest runs, and retries until all disks are complete.
-func (ir *InstantRestorer) streamUntilDone(ctx context.Context, g *guest.Guest, headStart time.Duration) error {
+func (ir *InstantRestorer) streamUntilDone(ctx context.Context, g *guest.Guest, sources []*snapshot.InstantRestoreDisk) error {
 	for {
 		var m *state.Machine
 		err := g.Await(ctx, func(s *state.State) bool { m = s.Machine(); return m != nil || s.Lifecycle() == state.Stopped })
 		if err != nil {
 			return err
 		}
-		if m != nil && headStart > 0 && !m.StartedByPreviousAgent {
-			booting, cancel := context.WithTimeout(ctx, headStart)
-			_ = g.Await(booting, func(s *state.State) bool { return s.Machine() != m })
-			cancel()
-			headStart = 0
-			continue
-		}
 		if m == nil {
-			err = ir.streamOffline(ctx, g)
-		} else if err = streamDisks(ctx, g, m.StreamFromBacking); err != nil {
+			err = ir.streamOffline(ctx, g, sources)
+		} else if err = streamDisks(ctx, g, sources, m.StreamFromBacking); err != nil {
 			if _, ended := m.Exited(); ended || !g.ShouldRun() {
 				err = errInterrupted
 			}
@@ -131,26 +117,27 @@ func (ir *InstantRestorer) streamUntilDone(ctx context.Context, g *guest.Guest, 
 }
 
 // streamOffline streams the disks of a stopped guest, and gives way to its start or removal.
-func (ir *InstantRestorer) streamOffline(ctx context.Context, g *guest.Guest) error {
-	var run func() error
-	g.TryStep(func() { run = ir.beginOfflineStream(ctx, g) })
-	if run == nil {
+func (ir *InstantRestorer) streamOffline(ctx context.Context, g *guest.Guest, sources []*snapshot.InstantRestoreDisk) error {
+	var work func() error
+	g.TryStep(func() { work = ir.beginOfflineStream(ctx, g, sources) })
+	if work == nil {
 		return errInterrupted
 	}
-	return run()
+	return work()
 }
 
 // beginOfflineStream must be called within a step. It returns nil if the guest is busy or not stopped.
-func (ir *InstantRestorer) beginOfflineStream(ctx context.Context, g *guest.Guest) (run func() error) {
-	stream, disks := vm.OfflineStream{QEMU: ir.qemu, Layout: g.Layout, Log: g.Log}, g.Spec().Disks
+func (ir *InstantRestorer) beginOfflineStream(ctx context.Context, g *guest.Guest, sources []*snapshot.InstantRestoreDisk) (work func() error) {
+	offline := vm.OfflineStream{QEMU: ir.qemu, Layout: g.Layout, Log: g.Log}
+	disks := g.Spec().Disks
 	return g.Operations.BeginOfflineWork(ctx, operation.OfflineStream, func(ctx context.Context) error {
 		defer task.Start(ctx, func(ctx context.Context) { // not every start is an operation
 			if g.Await(ctx, (*state.State).ShouldRun) == nil {
 				g.Operations.Cancel(operation.OfflineStream)
 			}
 		})()
-		err := streamDisks(ctx, g, func(ctx context.Context, i int, progress func(done, total int64)) error {
-			return stream.StreamFromBacking(ctx, disks[i].Name, g.DiskFile(disks[i]).Path, progress)
+		err := streamDisks(ctx, g, sources, func(ctx context.Context, i int, stream vm.Stream) error {
+			return offline.StreamFromBacking(ctx, disks[i].Name, g.DiskFile(disks[i]).Path, stream)
 		})
 		if err != nil && ctx.Err() != nil {
 			return errInterrupted
@@ -160,22 +147,24 @@ func (ir *InstantRestorer) beginOfflineStream(ctx context.Context, g *guest.Gues
 }
 
 // streamDisks streams a guest's disks one at a time, and publishes the progress.
-func streamDisks(ctx context.Context, g *guest.Guest, stream func(_ context.Context, diskIndex int, progress func(done, total int64)) error) error {
+func streamDisks(ctx context.Context, g *guest.Guest, sources []*snapshot.InstantRestoreDisk,
+	streamDisk func(_ context.Context, diskIndex int, _ vm.Stream) error,
+) error {
 	var before, totalSize int64
-	disks := g.State().Record().InstantRestore.Disks
-	for _, d := range disks {
-		totalSize += d.Size
+	for _, source := range sources {
+		totalSize += source.Size()
 	}
-	for _, d := range disks {
-		index := slices.IndexFunc(g.Spec().Disks, func(other specs.Disk) bool { return other.Name == d.Name })
-		err := stream(ctx, index, func(done, total int64) {
-			part := float64(done) / float64(max(total, 1)) * float64(d.Size)
+	for _, source := range sources {
+		index := slices.IndexFunc(g.Spec().Disks, func(d specs.Disk) bool { return d.Name == source.Disk.Name })
+		progress := func(done, total int64) {
+			part := float64(done) / float64(max(total, 1)) * float64(source.Size())
 			g.SetInstantRestoreProgress((float64(before) + part) / float64(max(totalSize, 1)))
-		})
+		}
+		err := streamDisk(ctx, index, vm.Stream{DataRanges: source.RangesToStream, NBDSocket: run.NBDExportSocket(g.Layout), Progress: progress})
 		if err != nil {
 			return err
 		}
-		before += d.Size
+		before += source.Size()
 	}
 	return nil
 }
