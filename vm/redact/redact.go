@@ -34,8 +34,8 @@ var secretPatterns = []struct {
 	{"-", regexp.MustCompile(`\b(?:[A-Z2-7]{5}-){4}[A-Z2-7]{5}-[A-Z2-7]\b`), Mask}, // the key of a backup repository
 }
 
-// cephLocation is the start of rbd:USER@POOL, which only looks like user:password@host.
-var cephLocation = regexp.MustCompile(`^\W?rbd:[\w.-]+@\w$`)
+// lookalike is the start of rbd:USER@POOL, or of a firewall rule such as tcp:80+443@ADDRESS. Both only look like user:password@host.
+var lookalike = regexp.MustCompile(`^\W?(?:rbd:[\w.-]+|(?:tcp|udp):[\d+-]+)@[\w\[]$`)
 
 // Text masks passwords and queries in URLs, assignments such as password=..., and the tokens
 // and keys that vmctl issues.
@@ -43,7 +43,7 @@ func Text(text string) string {
 	for _, form := range secretPatterns {
 		if strings.Contains(text, form.needs) {
 			text = form.pattern.ReplaceAllStringFunc(text, func(match string) string {
-				if cephLocation.MatchString(match) {
+				if lookalike.MatchString(match) {
 					return match
 				}
 				return form.pattern.ReplaceAllString(match, form.with)

@@ -27,6 +27,7 @@ func TestText(t *testing.T) {
 		"dir:/mnt/pool/@backups, mail ops@example.com, a:7440":       "",
 		"wrong key: no key was given; --password: EOF":               "",
 		"is https://host/a there?":                                   "",
+		"as in tcp:5432@10.0.20.0/24 or udp:53@fd00::1":              "",
 		"pool ceph is rbd:vmctl@guests":                              "",
 		"vmctl-guest-651268ef-3396-4761-8958-0b177f74e163":           "",
 	} {
