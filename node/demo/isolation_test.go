@@ -57,7 +57,7 @@ func TestHostsFindTheirPrograms(t *testing.T) {
 			t.Setenv("PATH", prefix+"/bin:"+os.Getenv("PATH"))
 			check(t, dirs.providePrograms(vm.Host{QEMUImg: "qemu-img"}))
 
-			host := exec.Command("/bin/sh", "-c", "! command -v cat && qemu-system-x86_64 'a file'")
+			host := exec.Command("/bin/sh", "-c", "! command -v ls && command -v cat >/dev/null && command -v mkdir >/dev/null && qemu-system-x86_64 'a file'")
 			host.Env = dirs.environment()
 			output, err := host.CombinedOutput()
 			if err != nil || string(output) != "found" {

@@ -19,6 +19,12 @@ echo "it is not installed: install package qemu-utils or qemu-img, and start the
 exit 1
 `
 
+var hostPrograms = []string{
+	"qemu-system-x86_64", "qemu-img", "qemu-io", "qemu-nbd", "qemu-storage-daemon", "xz",
+	"swtpm", "mkdir", "rm", "setpriv", "sleep", // for a TPM
+	"cat", // for the check of ptrace
+}
+
 // programDir is the hosts' PATH. It is not in TMPDIR, whose name may have a colon. It holds only links, because
 // /dev/shm is often mounted noexec.
 func (d directories) programDir() string { return filepath.Join(d.Volatile, "bin") }
@@ -31,7 +37,7 @@ func (d directories) providePrograms(machine vm.Host) error {
 		return err
 	}
 
-	for _, name := range []string{"qemu-system-x86_64", "qemu-img", "qemu-io", "qemu-nbd", "qemu-storage-daemon", "swtpm", "xz"} {
+	for _, name := range hostPrograms {
 		path, err := exec.LookPath(name)
 		if err != nil {
 			continue
