@@ -253,7 +253,7 @@ func (n *Node) wireGuests(ctx context.Context, p *parts) error {
 	}
 	manager := guest.NewManager(deps)
 	n.base.Guests = manager
-	n.base.Journal.FindGuest = manager.UUIDOf
+	n.base.Journal.FindGuest = manager.IdentityOf
 	n.prober = monitor.NewProber(n.base, n.core)
 	maps.Copy(n.handlers, manager.ReplicationHandlers())
 	n.run(manager.Run, manager.ExpirePostCopyMemory, n.prober.Run, func(ctx context.Context) { p.planner.Run(ctx, manager, p.uplinkMonitor, p.migrator) })

@@ -1,6 +1,7 @@
 package events
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -63,8 +64,8 @@ type entry struct {
 // the background, in order. Each event is also passed to the notify callback immediately and in the
 // same order, so that callback must not block.
 type Journal struct {
-	// FindGuest returns the UUID of a guest, or "". It must be set before Run.
-	FindGuest func(nameOrUUID string) string
+	// FindGuest returns the identity of a guest, if it exists. It must be set before Run.
+	FindGuest func(nameOrUUID string) model.GuestIdentity
 
 	db      *store.DB
 	node    string
@@ -90,7 +91,8 @@ type Journal struct {
 func NewJournal(db *store.DB, nodeName string, log *slog.Logger, notify func(Event)) *Journal {
 	var id [6]byte
 	_, _ = rand.Read(id[:]) // never fails
-	return &Journal{db: db, node: nodeName, log: log, notify: notify, runID: hex.EncodeToString(id[:]), FindGuest: func(string) string { return "" },
+	return &Journal{db: db, node: nodeName, log: log, notify: notify, runID: hex.EncodeToString(id[:]),
+		FindGuest: func(string) model.GuestIdentity { return model.GuestIdentity{} },
 		throttled: map[string]throttleState{}, scanning: make(chan struct{}, 1), wake: make(chan struct{}, 1), stored: make(chan struct{})}
 }
 
@@ -261,7 +263,7 @@ func (j *Journal) addUUIDs(batch []entry) {
 			continue
 		}
 
-		uuid := j.FindGuest(event.Guest)
+		uuid := j.FindGuest(event.Guest).UUID
 		if uuid != "" {
 			detail := map[string]string{model.DetailUUID: uuid}
 			maps.Copy(detail, event.Detail)
@@ -294,7 +296,7 @@ func entriesToRetry(batch []entry) (retry []entry) {
 // Events yields the events that match filter, oldest first.
 func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq2[model.Event, error] {
 	return func(yield func(model.Event, error) bool) {
-		uuid := j.FindGuest(filter.VM)
+		var guest model.GuestIdentity
 		for last := filter.After; ctx.Err() == nil; {
 			more := j.NextWrite()
 			page, err := j.scan(ctx, last)
@@ -302,9 +304,10 @@ func (j *Journal) Events(ctx context.Context, filter model.EventFilter) iter.Seq
 				yield(model.Event{}, err)
 				return
 			}
+			guest = cmp.Or(j.FindGuest(filter.VM), guest) // a follower sees a rename, and also the next guest of the name
 			for _, event := range page {
 				last = event.Sequence
-				if (filter.VM != "" && !event.IsAbout(filter.VM, uuid)) || !isSince(event.Time.Time, filter.Since) {
+				if (filter.VM != "" && !event.IsAbout(filter.VM, guest)) || !isSince(event.Time.Time, filter.Since) {
 					continue
 				}
 				if !yield(event, nil) {

@@ -262,13 +262,13 @@ func (a *Manager) Lookup(nameOrUUID string) (found *Guest, err error) {
 	return nil, model.Errorf(model.NotFound, "no guest is named %q", nameOrUUID).WithHint("`vmctl vm ls` lists them.")
 }
 
-// UUIDOf returns the UUID of the guest that Lookup finds, or "".
-func (a *Manager) UUIDOf(nameOrUUID string) string {
+// IdentityOf returns the identity of the guest that Lookup finds, if any.
+func (a *Manager) IdentityOf(nameOrUUID string) model.GuestIdentity {
 	g, err := a.Lookup(nameOrUUID)
 	if err != nil {
-		return ""
+		return model.GuestIdentity{}
 	}
-	return g.ID
+	return model.GuestIdentity{UUID: g.ID, Created: g.State().Record().Created}
 }
 
 // NameOf returns a guest's name for display, or its UUID if the guest is unknown.

@@ -20,9 +20,23 @@ type Event struct {
 // DetailUUID is the key in Event.Detail of the guest's UUID. It is missing if no guest had the event's name when it was stored.
 const DetailUUID = "uuid"
 
-// IsAbout reports whether an event has a guest's name or its UUID. The UUID may be empty.
-func (e Event) IsAbout(name, uuid string) bool {
-	return e.VM == name || (uuid != "" && e.Detail[DetailUUID] == uuid)
+// GuestIdentity tells a guest from others that have had its name. It is zero for a guest that does not exist.
+type GuestIdentity struct {
+	UUID    string
+	Created time.Time
+}
+
+// IsAbout reports whether an event is about the guest that has a name or UUID now. If none has it, every former guest counts.
+func (e Event) IsAbout(nameOrUUID string, guest GuestIdentity) bool {
+	uuid := e.Detail[DetailUUID]
+	switch {
+	case guest.UUID == "":
+		return e.VM == nameOrUUID || uuid == nameOrUUID
+	case uuid == "":
+		return e.VM == nameOrUUID && !e.Time.Before(guest.Created)
+	default:
+		return uuid == guest.UUID
+	}
 }
 
 // EventFilter selects events.

@@ -95,14 +95,14 @@ func (s *Service) AuditEvents(ctx context.Context, filter api.EventFilter) iter.
 			return
 		}
 
-		uuid := s.Guests.UUIDOf(filter.VM)
+		guest := s.Guests.IdentityOf(filter.VM)
 		isSent := map[api.EventID]bool{} // several hosts may have taken an event from one log
 		err = archive.ReadSince(ctx, filter.Since, func(e history.Entry) error {
 			if e.Event == nil || e.Event.TimeMS < filter.Since.UnixMilli() {
 				return nil
 			}
 			event := e.Event.Event()
-			if filter.VM != "" && !event.IsAbout(filter.VM, uuid) {
+			if filter.VM != "" && !event.IsAbout(filter.VM, guest) {
 				return nil
 			}
 

@@ -50,8 +50,9 @@ func (l *failoverLog) read(journal *events.Journal, filter api.EventFilter) ([]a
 	l.events = slices.Delete(l.events, 0, max(0, len(l.events)-maxFailoverEvents))
 
 	var list []api.Event
+	guest := journal.FindGuest(filter.VM)
 	for _, e := range l.events {
-		if e.Sequence > filter.After && !e.Time.Before(filter.Since) && (filter.VM == "" || e.VM == filter.VM) {
+		if e.Sequence > filter.After && !e.Time.Before(filter.Since) && (filter.VM == "" || e.IsAbout(filter.VM, guest)) {
 			list = append(list, e)
 		}
 	}

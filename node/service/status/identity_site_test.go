@@ -29,6 +29,36 @@ func TestEventsFollowARename(t *testing.T) {
 	})
 }
 
+func TestEventsOfANamesakeAreLeftOut(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		eventsOf := func(guest string) (list []api.Event) {
+			n.Must(n.Client.Events(t.Context(), api.EventFilter{VM: guest}, func(e api.Event) error {
+				list = append(list, e)
+				return nil
+			}))
+			return list
+		}
+
+		former := n.MustCreate(agenttest.Spec("web", specs.ProtectNone))
+		time.Sleep(time.Minute)
+		n.Must(n.Client.Remove(t.Context(), "web", false))
+		time.Sleep(time.Minute)
+		if len(eventsOf("web")) < 2 {
+			t.Errorf("the removed guest has the events %+v", eventsOf("web"))
+		}
+
+		created := time.Now()
+		n.MustCreate(agenttest.Spec("web", specs.ProtectNone))
+		list := eventsOf("web")
+		if len(list) == 0 || slices.ContainsFunc(list, func(e api.Event) bool { return e.Time.Before(created) }) {
+			t.Errorf("the new guest has the events %+v", list)
+		}
+		if len(eventsOf(former)) == 0 {
+			t.Error("the UUID of the removed guest finds no events")
+		}
+	})
+}
+
 func TestUptimeIsTheGuests(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 		wantUptime := func(n *agenttest.Agent, want time.Duration) {
