@@ -31,6 +31,7 @@ type HostLoad struct {
 // GuestLoad is a guest's resource utilization. Rates are per second.
 type GuestLoad struct {
 	VM       string  `json:"vm"`
+	UUID     string  `json:"uuid,omitempty"` // missing in old samples
 	Node     string  `json:"node"`
 	CPU      float64 `json:"cpu"` // in cores
 	Memory   int64   `json:"memory_bytes"`
@@ -45,6 +46,14 @@ type GuestLoad struct {
 	// The following fields only feed the threshold alarms. They are not stored in the load history.
 	CPUs    int           `json:"-"`
 	Latency time.Duration `json:"-"` // mean request latency of the slowest disk
+}
+
+// IsOf reports whether the load is that of a guest. It goes by the name only if a UUID is missing.
+func (g GuestLoad) IsOf(name, uuid string) bool {
+	if g.UUID == "" || uuid == "" {
+		return g.VM == name
+	}
+	return g.UUID == uuid
 }
 
 // Add appends the load of one node, computed from two samples of its counters. Add skips a guest
@@ -78,7 +87,7 @@ func (l *Load) Add(earlierSample, laterSample NodeUsage) {
 		}
 		prev, cur := earlierSample.Guests[i].totals(), now.totals()
 		l.Guests = append(l.Guests, GuestLoad{
-			VM: now.VM, Node: laterSample.Node, CPU: (cur.CPU - prev.CPU) / seconds, Memory: cur.Memory,
+			VM: now.VM, UUID: now.UUID, Node: laterSample.Node, CPU: (cur.CPU - prev.CPU) / seconds, Memory: cur.Memory,
 			Read: (cur.Read - prev.Read) / seconds, Written: (cur.Written - prev.Written) / seconds,
 			Received: (cur.Received - prev.Received) / seconds, Sent: (cur.Sent - prev.Sent) / seconds,
 			MemoryUsed: now.MemoryUsed, CheckpointAge: now.CheckpointAge, CPUs: now.CPUs, Latency: worstDiskLatency(earlierSample.Guests[i].Disks, now.Disks),

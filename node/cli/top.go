@@ -267,7 +267,7 @@ func printLoadHistory(w *tabwriter.Writer, mean loadView, points []api.LoadPoint
 	fmt.Fprintf(w, "\nGUEST\tHOST\tCPUS\tPEAK\tMEMORY\tREAD/S\tWRITTEN/S\tIN/S\tOUT/S\tCPUS, %s\n", graph)
 	for _, g := range mean.Guests {
 		cpu := bucketByColumn(points, since, now, func(p api.LoadPoint) float64 {
-			if i := slices.IndexFunc(p.Guests, func(o api.GuestLoad) bool { return o.VM == g.VM && o.Node == g.Node }); i >= 0 {
+			if i := slices.IndexFunc(p.Guests, func(o api.GuestLoad) bool { return o.IsOf(g.VM, g.UUID) && o.Node == g.Node }); i >= 0 {
 				return p.Guests[i].CPU
 			}
 			return noSample

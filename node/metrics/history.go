@@ -185,6 +185,7 @@ func (k *LoadHistoryRecorder) History(_ context.Context, since time.Time, maxPoi
 	if err != nil {
 		return out, fmt.Errorf("read the load history: %w", err)
 	}
+	fillInUUIDs(records)
 	widest := 1
 	for _, r := range records {
 		widest = max(widest, len(r.Entries))

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/google/uuid"
+
 	"vmctl/node/api"
 	"vmctl/store"
 )
@@ -25,7 +27,7 @@ func TestHistoryRetainsOneWeek(t *testing.T) {
 	for i := range 5 {
 		used, age := 0.5, 0.3
 		load.Guests = append(load.Guests, api.GuestLoad{
-			VM: fmt.Sprintf("guest-%d", i), Node: "node-a", CPU: 0.25, Memory: 1 << 30, Read: 1e5, Written: 1e6,
+			VM: fmt.Sprintf("guest-%d", i), UUID: uuid.NewString(), Node: "node-a", CPU: 0.25, Memory: 1 << 30, Read: 1e5, Written: 1e6,
 			Received: 1e5, Sent: 1e6, MemoryUsed: &used, CheckpointAge: &age,
 		})
 	}

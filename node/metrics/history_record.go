@@ -2,7 +2,10 @@ package metrics
 
 import (
 	"math"
+	"slices"
 	"time"
+
+	"github.com/google/uuid"
 
 	"vmctl/node/api"
 )
@@ -20,6 +23,39 @@ type entry struct {
 	Name    string  `msgpack:"n"`
 	Host    string  `msgpack:"h,omitempty"` // the guest's node; empty for a host
 	Figures []int64 `msgpack:"f"`
+	UUID    []byte  `msgpack:"u,omitempty"` // a guest's, in 16 bytes; 0.5.0 stored none
+}
+
+// entryKey identifies the entries that form one series.
+type entryKey struct{ uuid, name, host string }
+
+func (e entry) key() entryKey {
+	if e.UUID != nil {
+		return entryKey{uuid: string(e.UUID), host: e.Host}
+	}
+	return entryKey{name: e.Name, host: e.Host}
+}
+
+func (e entry) uuidText() string {
+	id, err := uuid.FromBytes(e.UUID)
+	if err != nil {
+		return ""
+	}
+	return id.String()
+}
+
+// fillInUUIDs gives an entry without a UUID that of the next entry of its name. The records are oldest first.
+func fillInUUIDs(records []record) {
+	next := map[string][]byte{}
+	for _, r := range slices.Backward(records) {
+		for i, e := range r.Entries {
+			if e.UUID != nil {
+				next[e.Name] = e.UUID
+			} else if e.Host != "" {
+				r.Entries[i].UUID = next[e.Name]
+			}
+		}
+	}
 }
 
 // unknownFigure marks a value that was not measured.
@@ -47,7 +83,11 @@ func entryOfGuest(g api.GuestLoad) entry {
 	if g.CheckpointAge != nil {
 		age = *g.CheckpointAge * milliScale
 	}
-	return entry{Name: g.VM, Host: g.Node, Figures: roundAll(g.CPU*milliScale, float64(g.Memory>>20), g.Read, g.Written, g.Received, g.Sent, used, age)}
+	e := entry{Name: g.VM, Host: g.Node, Figures: roundAll(g.CPU*milliScale, float64(g.Memory>>20), g.Read, g.Written, g.Received, g.Sent, used, age)}
+	if id, err := uuid.Parse(g.UUID); err == nil {
+		e.UUID = id[:]
+	}
+	return e
 }
 
 func roundAll(figures ...float64) (list []int64) {
@@ -90,7 +130,8 @@ func (r record) point() api.LoadPoint {
 			continue
 		}
 		p.Guests = append(p.Guests, api.GuestLoad{
-			VM: e.Name, Node: e.Host, CPU: e.scaled(0, milliScale), Memory: int64(e.scaled(1, 1)) << 20, Read: e.scaled(2, 1), Written: e.scaled(3, 1),
+			VM: e.Name, UUID: e.uuidText(), Node: e.Host,
+			CPU: e.scaled(0, milliScale), Memory: int64(e.scaled(1, 1)) << 20, Read: e.scaled(2, 1), Written: e.scaled(3, 1),
 			Received: e.scaled(4, 1), Sent: e.scaled(5, 1),
 			MemoryUsed: e.scaledOrNil(6, ratioScale), CheckpointAge: e.scaledOrNil(checkpointAgeIndex, milliScale),
 		})
@@ -103,12 +144,14 @@ func (r record) point() api.LoadPoint {
 // the result is the maximum rather than the average.
 func mean(records []record) (merged record) {
 	type sum struct{ value, seconds float64 }
-	sums := map[[2]string][]sum{}
-	var order [][2]string
+	sums := map[entryKey][]sum{}
+	latest := map[entryKey]entry{}
+	var order []entryKey
 	for _, r := range records {
 		merged.Time, merged.Seconds = r.Time, merged.Seconds+r.Seconds
 		for _, e := range r.Entries {
-			key := [2]string{e.Name, e.Host}
+			key := e.key()
+			latest[key] = e
 			if sums[key] == nil {
 				order = append(order, key)
 			}
@@ -128,7 +171,8 @@ func mean(records []record) (merged record) {
 		}
 	}
 	for _, key := range order {
-		e := entry{Name: key[0], Host: key[1]}
+		e := latest[key]
+		e.Figures = nil
 		for _, s := range sums[key] {
 			if s.seconds == 0 {
 				s = sum{unknownFigure, 1}

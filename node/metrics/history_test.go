@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -169,5 +170,29 @@ func TestHistoryPassesOverAWrongClock(t *testing.T) {
 	got, err := k.History(t.Context(), now.Add(-time.Hour), 60)
 	if err != nil || len(got.Points) != 2 || got.Points[1].Time.After(now) {
 		t.Errorf("got %+v, %v; want the two points of the last hour", got.Points, err)
+	}
+}
+
+func TestHistoryKnowsGuestsByUUID(t *testing.T) {
+	const first, second = "7c9e6679-7425-40de-944b-e07fc1f90ae7", "16fd2706-8baf-433b-82eb-8c7fada847da"
+	k := newTestRecorder(t)
+	began := time.Now().Add(-time.Hour)
+	for i, load := range []api.GuestLoad{
+		{VM: "web", CPU: 1}, // as 0.5.0 stores it
+		{VM: "web", UUID: first, CPU: 2},
+		{VM: "shop", UUID: first, CPU: 3},
+		{VM: "web", UUID: second, CPU: 8},
+	} {
+		load.Node = "a"
+		err := k.save(began.Add(time.Duration(i+1)*time.Minute), api.Load{Guests: []api.GuestLoad{load}})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	history, err := k.History(t.Context(), began, 1)
+	want := []api.GuestLoad{{VM: "shop", UUID: first, Node: "a", CPU: 2}, {VM: "web", UUID: second, Node: "a", CPU: 8}}
+	if err != nil || len(history.Points) != 1 || !slices.Equal(history.Points[0].Guests, want) {
+		t.Errorf("the history is %+v: %v", history, err)
 	}
 }

@@ -146,7 +146,7 @@ func lastSeenElsewhere(v api.VM, last time.Time, past []api.LoadPoint) time.Time
 		last = time.Time{}
 	}
 	for _, point := range past {
-		if point.Time.After(last) && slices.ContainsFunc(point.Guests, func(g api.GuestLoad) bool { return g.VM == v.Name && g.Node != v.Owner }) {
+		if point.Time.After(last) && slices.ContainsFunc(point.Guests, func(g api.GuestLoad) bool { return g.IsOf(v.Name, v.UUID) && g.Node != v.Owner }) {
 			last = point.Time.Time
 		}
 	}
