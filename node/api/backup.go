@@ -52,8 +52,18 @@ type BackupPlan struct {
 	NextRuns *[]Time `json:"next_runs,omitempty"`
 	// IfAbsent, in a request, refuses to replace a plan.
 	IfAbsent bool `json:"if_absent,omitempty"`
+	// IfUnchanged, in a request, refuses the change unless the plan in force, which may be that for all guests, has these settings.
+	IfUnchanged *BackupPlanSettings `json:"if_unchanged,omitempty"`
 	// Warning is set in a response if the change may not do what its author expects.
 	Warning string `json:"warning,omitempty"`
+}
+
+// BackupPlanSettings is what a plan says. The zero value stands for no plan.
+type BackupPlanSettings struct {
+	Schedule string          `json:"schedule"`
+	Keep     BackupRetention `json:"keep"`
+	NoMemory bool            `json:"no_memory,omitempty"`
+	Quiesce  *bool           `json:"quiesce,omitempty"`
 }
 
 // BackupRetention is a retention policy: how many of a guest's latest, hourly, daily, weekly, monthly
@@ -118,7 +128,7 @@ type BackupList struct {
 	Away    map[string]string `json:"away,omitempty"`
 
 	Warnings []string `json:"warnings,omitempty"` // warnings about missing backups
-	Places   []string `json:"places,omitempty"`   // the names of all targets
+	Places   []string `json:"places,omitempty"`   // the names of the targets that are not read-only
 }
 
 // BackupProgress is the progress or result of a backup operation. Its Phase is one of the phases of a
@@ -297,6 +307,12 @@ func (b *Backend) addTarget(r request, options BackupTargetOptions) (BackupTarge
 }
 
 func (b *Backend) removeTarget(r request) (empty, error) {
+	if url := r.query("if_url"); url != "" {
+		err := b.Targets.CheckPlaceIsAt(r.PathValue("place"), url)
+		if err != nil {
+			return empty{}, err
+		}
+	}
 	return empty{}, b.Targets.RemovePlace(r.Context(), r.PathValue("place"))
 }
 

@@ -52,13 +52,16 @@ type Account struct {
 	Name    string      `json:"name"`
 	Role    AccountRole `json:"role"`
 	User    bool        `json:"user"`
-	Expires *Time       `json:"expires,omitempty"`
+	Expires *Time       `json:"expires,omitempty"` // in a request, the zero time removes the expiry
 	// Secret holds the user's password in a request, and the new token in a response.
 	Secret string `json:"secret,omitempty"`
 	// KeepPassword changes an existing user without a new password.
 	KeepPassword bool `json:"keep_password,omitempty"`
 	// IfAbsent refuses to replace an account.
 	IfAbsent bool `json:"if_absent,omitempty"`
+	// Revision, in a list, changes with the account. IfRevision refuses a change of an account that has another one, or is gone.
+	Revision   string `json:"revision,omitempty"`
+	IfRevision string `json:"if_revision,omitempty"`
 	// ChangedBy is the account that makes the request. Clients do not send it.
 	ChangedBy string `json:"-"`
 	// TOTP is set in a response if the user has a second factor.
@@ -108,7 +111,7 @@ func (b *Backend) setAccount(r request, in Account) (Account, error) {
 }
 
 func (b *Backend) removeAccount(r request) (empty, error) {
-	return empty{}, b.Access.RemoveAccount(r.PathValue("name"), r.callingAccount())
+	return empty{}, b.Access.RemoveAccount(Account{Name: r.PathValue("name"), IfRevision: r.query("if_revision"), ChangedBy: r.callingAccount()})
 }
 
 // AccessClient is the client for the web console and account API.

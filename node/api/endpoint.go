@@ -139,7 +139,7 @@ func (e Route) handler(b *Backend) http.HandlerFunc {
 		local = b.asJob(e.summary, e.Role, local)
 	}
 	if e.forwarded {
-		local = b.forwardToOwner(local)
+		local = b.forwardToOwner(b.checkHardware(local))
 	}
 	if e.nodeFor != nil {
 		local = b.forwardToChosen(e.nodeFor, local)

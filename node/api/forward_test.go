@@ -58,6 +58,21 @@ func TestForwardedToOwnerOnce(t *testing.T) {
 	}
 }
 
+func TestOwnerChecksTheHardwareRevision(t *testing.T) {
+	_, second, c, _ := startPair(t)
+	second.vm.HardwareRevision = "new"
+
+	for revision, isRefused := range map[string]bool{"old": true, "new": false} {
+		response, err := c.open(t.Context(), http.MethodPatch, "/v1/vms/web", strings.NewReader("{}"), http.Header{IfHardwareHeader: {revision}})
+		if err == nil {
+			response.Body.Close()
+		}
+		if (err != nil) != isRefused || (isRefused && AsError(err).Code != Conflict) {
+			t.Errorf("with the %s revision: %v", revision, err)
+		}
+	}
+}
+
 func TestOwnerUnreachable(t *testing.T) {
 	first, second, c, stop := startPair(t)
 	stop()

@@ -77,8 +77,16 @@ func IsUpload(r *http.Request) bool {
 	return r.Method == http.MethodPut && (r.URL.Path == uploadPath || r.URL.Path == packageUploadPath)
 }
 
+// ImageUpload describes the file in an upload.
+type ImageUpload struct {
+	Name     string
+	Size     int64 // -1 if it is unknown
+	IfAbsent bool  // refuse to replace an upload of that name
+}
+
 func (b *Backend) uploadImage(r request) (Image, error) {
-	return b.Images.UploadImage(r.Context(), r.query("name"), r.ContentLength, &uploadReader{request: r.Request})
+	upload := ImageUpload{Name: r.query("name"), Size: r.ContentLength, IfAbsent: r.flag("if_absent")}
+	return b.Images.UploadImage(r.Context(), upload, &uploadReader{request: r.Request})
 }
 
 // uploadReader reports how much of a request's body has arrived as the progress of its job.

@@ -39,6 +39,12 @@ const (
 	ActionRemove  = "remove"
 )
 
+// These actions occur only in VM.Refusals, because they also depend on a snapshot or a target.
+const (
+	ActionCapture = "capture" // a snapshot or a backup
+	ActionRestore = "restore"
+)
+
 // Values of Status.Health, the most serious first.
 const (
 	SiteGuestsDown      = "guests-down"

@@ -86,7 +86,7 @@ func Routes() []Route {
 		{"DELETE /v1/console", Administer, "disable the web console", "", returnsJSON((*Backend).disableWebConsole)},
 		{"GET /v1/accounts", Administer, "list users and tokens", "", returnsJSON((*Backend).listAccounts)},
 		{"POST /v1/accounts", Administer, "save a user or token; it replaces one of the same name", "", exchangesJSON((*Backend).setAccount)},
-		{"DELETE /v1/accounts/{name}", Administer, "remove a user or token", "", returnsJSON((*Backend).removeAccount)},
+		{"DELETE /v1/accounts/{name}", Administer, "remove a user or token", "if_revision", returnsJSON((*Backend).removeAccount)},
 		{"GET /v1/console/sso", Administer, "show the settings of single sign-on", "", returnsJSON((*Backend).showSSO)},
 		{"PUT /v1/console/sso", Administer, "set up single sign-on", "", exchangesJSON((*Backend).setSSO)},
 		{"DELETE /v1/console/sso", Administer, "turn single sign-on off", "", returnsJSON((*Backend).disableSSO)},
@@ -156,7 +156,7 @@ func Routes() []Route {
 		{"POST /v1/backup/replicas/{vm}", Administer, "back up a replica (internal, between nodes)", "", reportsProgress((*Backend).backUpReplica)},
 		{"GET /v1/backup/places", Administer, "list backup targets", "", returnsJSON((*Backend).listTargets)},
 		{"POST /v1/backup/places", Administer, "add a backup target", "force?", exchangesJSON((*Backend).addTarget)},
-		{"DELETE /v1/backup/places/{place}", Administer, "remove a backup target; its data is not deleted", "", returnsJSON((*Backend).removeTarget)},
+		{"DELETE /v1/backup/places/{place}", Administer, "remove a backup target; its data is not deleted", "if_url", returnsJSON((*Backend).removeTarget)},
 		{"PUT /v1/backup/places/{place}/plan", Administer, "change a backup schedule; it includes the retention", "", exchangesJSON((*Backend).planBackups)},
 		{"POST /v1/backup/places/{place}/check", Administer, "check the integrity of a backup target", "", reportsProgress((*Backend).checkTarget)},
 		{"POST /v1/backup/places/{place}/prune", Administer, "remove old backups", "", reportsProgress((*Backend).pruneTarget)},
@@ -173,7 +173,7 @@ func Routes() []Route {
 		{"GET /v1/images", Administer, "list the images of this node, or of all", "all?", returnsJSON((*Backend).listImages)},
 		{"POST /v1/images", Administer, "download an image", "", reportsProgress((*Backend).fetchImage)},
 		{"DELETE /v1/images", Administer, "remove an image", "name", returnsJSON((*Backend).removeImage)},
-		{"PUT " + uploadPath, Administer, "upload an image; the request body is the file", "name", returnsJSON((*Backend).uploadImage)},
+		{"PUT " + uploadPath, Administer, "upload an image; the request body is the file", "name if_absent?", returnsJSON((*Backend).uploadImage)},
 
 		// Upgrades
 		{"GET /v1/upgrade", Look, "show the latest upgrade plan", "", returnsJSON((*Backend).showUpgrade)},

@@ -154,7 +154,7 @@ type ImageCacheManager interface {
 	// RemoveImage deletes an image, identified by its name or URL.
 	RemoveImage(ctx context.Context, name string) error
 	// UploadImage stores a disk image, ISO image or export file. size is -1 if it is unknown.
-	UploadImage(ctx context.Context, name string, size int64, content io.Reader) (Image, error)
+	UploadImage(ctx context.Context, upload ImageUpload, content io.Reader) (Image, error)
 }
 
 // ImageLibrary finds images on all nodes of the cluster.
@@ -240,7 +240,7 @@ type AccessManager interface {
 	// SetAccount creates an account, or replaces the account with the same name.
 	SetAccount(a Account) (Account, error)
 	// RemoveAccount removes the named user or token. changedBy is as in Account.
-	RemoveAccount(name, changedBy string) error
+	RemoveAccount(a Account) error
 	// SSO returns the settings without the client secret.
 	SSO() (SSO, error)
 	// SetSSO replaces the settings. A change ends the sessions that began under the previous ones.
@@ -352,6 +352,8 @@ type BackupTargetManager interface {
 	Places(ctx context.Context) ([]BackupTarget, error)
 	// RemovePlace removes a target from all nodes. The data on the target is not deleted.
 	RemovePlace(ctx context.Context, name string) error
+	// CheckPlaceIsAt refuses a target that has another URL than the caller has seen.
+	CheckPlaceIsAt(name, url string) error
 	// PlanBackups sets the backup schedule and retention policy for a target.
 	PlanBackups(ctx context.Context, place string, plan BackupPlan) (BackupPlan, error)
 	// Rekey makes options.Key the only key of the repository that is at the target now. No data is encrypted again.

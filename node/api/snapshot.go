@@ -20,6 +20,8 @@ type Snapshot struct {
 	Time        Time     `json:"time"`
 	Description string   `json:"description"`
 	Expires     *Time    `json:"expires,omitempty"`
+	// Temporary is set if an operation has taken the snapshot for itself, and removes it at its end.
+	Temporary bool `json:"temporary,omitempty"`
 	// Parent is the name of the snapshot from which this one descends, or empty if no ancestor
 	// remains. Current is set if the guest's present state descends directly from this snapshot.
 	Parent string `json:"parent"`

@@ -55,8 +55,10 @@ type VM struct {
 	Health string `json:"health,omitempty"`
 	// Actions lists what the guest's state allows. A call can still be refused, as for the caller's role or a lack of memory.
 	Actions []string `json:"actions,omitempty"`
-	// Refusals says why start, migrate or remove is not among the Actions, unless the state makes that obvious.
+	// Refusals says why an action is refused, unless the state makes that obvious.
 	Refusals map[string]string `json:"refusals,omitempty"`
+	// Cautions says, by action, what a user should know before it.
+	Cautions map[string]string `json:"cautions,omitempty"`
 	// Created is when the guest was created or recreated in this cluster.
 	Created Time `json:"created,omitzero"`
 	// StopTimeoutSeconds is how long a stop or reboot waits for a guest that does not use its disks.
@@ -85,6 +87,9 @@ type VM struct {
 	// Verified is the result of the last comparison of the replica with the disks of the node that
 	// now owns the guest.
 	Verified *ReplicaVerification `json:"verified,omitempty"`
+
+	// HardwareRevision is for IfHardwareHeader.
+	HardwareRevision string `json:"hardware_revision,omitempty"`
 }
 
 // Covered returns the guest's effective protection level, which may be lower than the configured

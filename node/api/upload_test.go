@@ -16,7 +16,7 @@ import (
 
 type discardingUploader struct{ ImageCacheManager }
 
-func (discardingUploader) UploadImage(_ context.Context, _ string, _ int64, content io.Reader) (Image, error) {
+func (discardingUploader) UploadImage(_ context.Context, _ ImageUpload, content io.Reader) (Image, error) {
 	_, err := io.Copy(io.Discard, content)
 	return Image{}, err
 }

@@ -32,12 +32,13 @@ func NewPacedBackend(p records.BackupTarget, links *throttle.Links) (repository.
 	path, isDirectory := strings.CutPrefix(p.URL, DirectoryScheme)
 	switch {
 	case isDirectory && !filepath.IsAbs(path):
-		return nil, api.Errorf(api.Usage, "%s: the directory must be an absolute path", p.URL).WithHint("For example dir:/mnt/nas/vmctl.")
+		return nil, api.Errorf(api.Usage, "%s: the directory must be an absolute path", p.URL).
+			WithHint("For example dir:/mnt/nas/vmctl.").WithField("url")
 	case isDirectory:
 		return &repository.DirectoryBackend{Path: filepath.Clean(path), ReservedBytesFor: snapshot.ReservedFreeBytes}, nil
 	case !strings.HasPrefix(p.URL, bucketScheme):
 		return nil, api.Errorf(api.Usage, "%q is not a valid backup target", redact.URL(p.URL)).
-			WithHint("Use dir:PATH for a directory, or s3:URL for a bucket, such as s3:https://s3.example.com/bucket/site.")
+			WithHint("Use dir:PATH for a directory, or s3:URL for a bucket, such as s3:https://s3.example.com/bucket/site.").WithField("url")
 	}
 
 	location, asOf, isPast := strings.Cut(p.URL, asOfQuery)

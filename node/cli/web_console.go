@@ -21,7 +21,7 @@ func webConsoleCommand() *cli.Command {
 				Name: "role", Usage: "`ROLE`: viewer (read-only), operator (power, displays, migration, snapshots) or admin (as root)",
 				DefaultText: "viewer",
 			},
-			&cli.StringFlag{Name: "expire", Usage: "expire after `TIME`, such as 90d, or at a date", DefaultText: "never"},
+			&cli.StringFlag{Name: "expire", Usage: "expire after `TIME`, such as 90d, at a date, or never", DefaultText: "never"},
 		}
 	}
 	return commandGroup("console", "manage the web console and HTTPS API, and their users and tokens",
@@ -118,7 +118,9 @@ func accountSet(c *cli.Context, gate api.AccessClient) (err error) {
 	if a.Role, err = parseRole(c); err != nil {
 		return err
 	}
-	if c.IsSet("expire") {
+	if c.String("expire") == "never" {
+		a.Expires = &api.Time{}
+	} else if c.IsSet("expire") {
 		lifetime, err := parseLifetime(c.String("expire"), time.Now())
 		if err != nil || lifetime <= 0 {
 			return usageErrorf(c, "--expire %s: use a time such as 12h or 90d, or a date in the future", c.String("expire"))

@@ -40,7 +40,8 @@ func (k fakeGatekeeper) SetAccount(a api.Account) (api.Account, error) {
 	return a, nil
 }
 
-func (fakeGatekeeper) RemoveAccount(name, _ string) error {
+func (fakeGatekeeper) RemoveAccount(a api.Account) error {
+	name := a.Name
 	if name != "anna" {
 		return api.Errorf(api.NotFound, "no user or token is named %q", name)
 	}

@@ -22,6 +22,7 @@ import (
 const (
 	tokenPrefix                          = "vmctl_"
 	minPasswordLength, maxPasswordLength = 12, 256
+	linkUser                             = "root" // who has logged in with a login link
 	maxAccounts                          = 256
 )
 
@@ -50,6 +51,12 @@ func (a account) passwordHash() string { return strings.TrimPrefix(a.Hash, secon
 // basis changes with everything that must end the user's sessions. Two nodes of a partition can count alike, but their recovery
 // codes differ.
 func (a account) basis() string { return fmt.Sprint(a.Hash, a.Role, a.RecoveryHashes, a.FactorChanges) }
+
+func (a account) revision() string {
+	return hashSecret(fmt.Sprint(a.basis(), a.Expires.UnixNano()))[:16]
+}
+
+func (a account) differsFrom(revision string) bool { return revision != "" && revision != a.revision() }
 
 func (a account) isValid() bool {
 	return a.Hash != "" && (a.Expires.IsZero() || time.Now().Before(a.Expires))
@@ -113,6 +120,7 @@ func (k *Authenticator) Accounts() ([]api.Account, error) {
 	list := []api.Account{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		item := api.Account{Name: name, Role: all[name].Role, User: all[name].Salt != "", TOTP: all[name].TOTPSeed != ""}
+		item.Revision = all[name].revision()
 		if expires := all[name].Expires; !expires.IsZero() {
 			item.Expires = &api.Time{Time: expires}
 		}
@@ -133,6 +141,10 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	case err != nil:
 	case len(a.Name) > 64 || !accountNamePattern.MatchString(a.Name):
 		err = api.Errorf(api.Usage, "name %.70q: use 1 to 64 of a-z, 0-9 and ._@-", a.Name).WithField("name")
+	case a.Name == linkUser && !exists:
+		err = api.Errorf(api.Usage, "name %s: that is the name of a login link and of the hosts' own user; choose another", a.Name).WithField("name")
+	case previous.differsFrom(a.IfRevision):
+		err = errAccountChanged("change", a.Name)
 	case a.KeepPassword && !exists:
 		err = errNoAccount(a.Name)
 	case a.KeepPassword && a.Secret != "":
@@ -156,16 +168,20 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 	}
 	stored := previous
 	stored.Role, a.Recovery = a.Role, nil
-	a.KeepPassword, a.IfAbsent = false, false
+	a.KeepPassword, a.IfAbsent, a.IfRevision = false, false, ""
 	if a.Expires != nil {
 		stored.Expires = a.Expires.Time
-	} else if !stored.Expires.IsZero() {
+	}
+	a.Expires = nil
+	if !stored.Expires.IsZero() {
 		a.Expires = &api.Time{Time: stored.Expires}
 	}
 
-	beginsToExpire := previous.Expires.IsZero() && !stored.Expires.IsZero()
-	if a.ChangedBy == a.Name && (stored.Role != api.Administer || beginsToExpire) && isLastAdmin(all, a.Name) {
-		return api.Account{}, errLastAdmin("change", a.Name)
+	if a.ChangedBy == a.Name {
+		err = checkAdminRemains("change", all, a.Name, stored)
+		if err != nil {
+			return api.Account{}, err
+		}
 	}
 
 	if exists && (stored.Role != previous.Role || !previous.isValid()) {
@@ -206,35 +222,60 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 }
 
 // RemoveAccount removes a user or API token. It implements api.AccessManager.
-func (k *Authenticator) RemoveAccount(accountName, changedBy string) error {
+func (k *Authenticator) RemoveAccount(a api.Account) error {
 	all, err := k.accounts.All()
-	if _, exists := all[accountName]; err == nil && !exists {
-		return errNoAccount(accountName)
+	previous, exists := all[a.Name]
+	switch {
+	case err != nil:
+	case !exists:
+		err = errNoAccount(a.Name)
+	case previous.differsFrom(a.IfRevision):
+		err = errAccountChanged("remove", a.Name)
+	case a.ChangedBy == a.Name:
+		err = checkAdminRemains("remove", all, a.Name, account{})
 	}
-	if changedBy == accountName && isLastAdmin(all, accountName) {
-		return errLastAdmin("remove", accountName)
+	if err != nil {
+		return err
 	}
 
-	if err = k.accounts.Set(accountName, nil); err == nil {
-		k.record("account-changed", accountName+" was removed")
+	if err = k.accounts.Set(a.Name, nil); err == nil {
+		k.record("account-changed", a.Name+" was removed")
 	}
 	return err
 }
 
-// isLastAdmin reports whether a user is the only admin who can log in with a password.
-func isLastAdmin(all map[string]account, name string) bool {
-	var admins []string
-	for other, a := range all {
-		if a.Salt != "" && a.Role == api.Administer && a.isValid() {
-			admins = append(admins, other)
-		}
-	}
-	return slices.Equal(admins, []string{name})
+// isAdmin reports whether the account is that of an admin who can log in with a password.
+func (a account) isAdmin() bool { return a.Salt != "" && a.Role == api.Administer && a.isValid() }
+
+func (a account) lastsAsLongAs(other account) bool {
+	return a.Expires.IsZero() || (!other.Expires.IsZero() && !a.Expires.Before(other.Expires))
 }
 
-func errLastAdmin(verb, name string) error {
-	return api.Errorf(api.Conflict, "%s %s: you are the only admin, and would lock yourself out", verb, name).
+// checkAdminRemains refuses a change of an admin's own account after which the last admin would be gone sooner.
+func checkAdminRemains(verb string, all map[string]account, name string, changed account) error {
+	own := all[name]
+	if !own.isAdmin() || (changed.isAdmin() && changed.lastsAsLongAs(own)) {
+		return nil
+	}
+
+	refusal := api.Errorf(api.Conflict, "%s %s: you are the only admin, and would lock yourself out", verb, name).
 		WithHint("First give another user the role admin.")
+	for otherName, other := range all {
+		if otherName == name || !other.isAdmin() {
+			continue
+		}
+		if other.lastsAsLongAs(own) {
+			return nil
+		}
+		refusal = api.Errorf(api.Conflict, "%s %s: the other admins expire before you do, and then none would be left", verb, name).
+			WithHint("First give another user the role admin, for at least as long as you have it.")
+	}
+	return refusal
+}
+
+func errAccountChanged(verb, name string) error {
+	return api.Errorf(api.Conflict, "%s %s: somebody has changed or removed that account in the meantime", verb, name).
+		WithHint("Nothing was done. Look at the accounts again.")
 }
 
 func errNoAccount(name string) error {

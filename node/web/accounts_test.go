@@ -106,6 +106,7 @@ func TestAccountChanges(t *testing.T) {
 		want   api.Code
 	}{
 		{user("anna", api.Administer), api.NotFound},
+		{api.Account{Name: "root", User: true, Secret: ownPassword}, api.Usage},
 		{api.Account{Name: "anna", User: true, Role: api.Administer, Secret: ownPassword, IfAbsent: true}, ""},
 		{api.Account{Name: "anna", User: true, Secret: "another password", IfAbsent: true}, api.Conflict},
 		{api.Account{Name: "robot", Role: api.Administer}, ""}, // a token cannot log in
@@ -126,10 +127,10 @@ func TestAccountChanges(t *testing.T) {
 	}
 
 	s.passwordSession("ben", "") // a new role has kept the password
-	if s.RemoveAccount("ben", "ben") == nil {
+	if s.RemoveAccount(api.Account{Name: "ben", ChangedBy: "ben"}) == nil {
 		t.Error("the only admin has removed that account")
 	}
-	must(t, s.RemoveAccount("ben", "")) // root can always get a login link
+	must(t, s.RemoveAccount(api.Account{Name: "ben"})) // root can always get a login link
 }
 
 func TestViewerChangesOwnPassword(t *testing.T) {
@@ -203,5 +204,64 @@ func TestResetDuringLoginVoidsTheConfirmation(t *testing.T) {
 	err := s.confirmLogin(httptest.NewRequest(http.MethodPost, "/", nil), "anna", ownPassword, "")
 	if !errors.Is(err, ErrBadCredentials) {
 		t.Errorf("the replaced password gives %v", err)
+	}
+}
+
+func TestChangedAccountIsNeitherEditedNorRemoved(t *testing.T) {
+	s := newSite(t, respondWith("{}"))
+	save := func(role api.AccountRole) (edit api.Account) {
+		_, err := s.SetAccount(api.Account{Name: "anna", User: true, Secret: ownPassword, Role: role})
+		must(t, err)
+		list, err := s.Accounts()
+		must(t, err)
+		return api.Account{Name: "anna", User: true, Secret: ownPassword, IfRevision: list[0].Revision}
+	}
+	stale := save(api.Look)
+	wantRefusal := func(when string) {
+		t.Helper()
+		_, err := s.SetAccount(stale)
+		if err == nil || s.RemoveAccount(stale) == nil {
+			t.Errorf("%s, an outdated request has succeeded", when)
+		}
+	}
+
+	must(t, s.RemoveAccount(stale))
+	wantRefusal("after a removal")
+	save(api.Look)
+	wantRefusal("after a namesake was created")
+	fresh := save(api.Administer)
+	wantRefusal("after a promotion")
+
+	_, err := s.SetAccount(fresh)
+	must(t, err)
+}
+
+func TestNoAdminShortensTheTimeForWhichThereIsOne(t *testing.T) {
+	s := newSite(t, respondWith("{}"))
+	now := time.Now()
+	expire := func(name string, days int) error {
+		expires := api.Time{Time: now.AddDate(0, 0, days)}
+		_, err := s.SetAccount(api.Account{Name: name, User: true, Role: api.Administer, Secret: ownPassword, Expires: &expires, ChangedBy: "anna"})
+		return err
+	}
+
+	must(t, expire("anna", 300))
+	must(t, expire("anna", 300))
+	must(t, expire("anna", 400))
+	if expire("anna", 1) == nil {
+		t.Error("the only admin has shortened that account's expiry")
+	}
+
+	must(t, expire("ben", 1))
+	if expire("anna", 1) == nil || s.RemoveAccount(api.Account{Name: "anna", ChangedBy: "anna"}) == nil {
+		t.Error("the only admin who is left tomorrow has ended that account")
+	}
+
+	must(t, expire("ben", 400))
+	must(t, expire("anna", 1))
+
+	saved, err := s.SetAccount(api.Account{Name: "anna", User: true, KeepPassword: true, Expires: &api.Time{}})
+	if err != nil || saved.Expires != nil {
+		t.Errorf("the expiry is still %v: %v", saved.Expires, err)
 	}
 }

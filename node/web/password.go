@@ -1,6 +1,7 @@
 package web
 
 import (
+	"errors"
 	"net/http"
 	"unicode/utf8"
 
@@ -34,7 +35,7 @@ func (s *Server) changeOwnPassword(w http.ResponseWriter, r *http.Request, who P
 	err = s.confirmLogin(r, who.Name, in.Password, in.Code)
 	if err != nil {
 		s.loginFailed(r, who.Name, err)
-		writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, "%v", err))
+		writeError(w, http.StatusForbidden, refusalOfProof(err))
 		return
 	}
 
@@ -44,6 +45,14 @@ func (s *Server) changeOwnPassword(w http.ResponseWriter, r *http.Request, who P
 		return
 	}
 	writeJSON(w, http.StatusOK, changed)
+}
+
+// refusalOfProof words a failed confirmLogin for a form that has neither a name nor a link.
+func refusalOfProof(err error) *api.Error {
+	if errors.Is(err, ErrBadCredentials) {
+		return api.Errorf(codeForbidden, "the present password is wrong").WithField("password")
+	}
+	return api.Errorf(codeForbidden, "%v", err)
 }
 
 func checkPasswordLength(user, password string) error {

@@ -60,7 +60,7 @@ func TestRemovedTokenEndsAStream(t *testing.T) {
 	if !lines.Scan() {
 		t.Fatalf("no event arrived: %v", lines.Err())
 	}
-	must(t, s.RemoveAccount("look", ""))
+	must(t, s.RemoveAccount(api.Account{Name: "look"}))
 	select {
 	case <-left:
 	case <-time.After(30 * time.Second):
@@ -117,7 +117,7 @@ func TestGuestConsoleWebSockets(t *testing.T) {
 	if _, answer, err := websocket.Dial(ctx, s.url+"/lines/till/serial", options); err == nil || answer.StatusCode != http.StatusForbidden {
 		t.Errorf("cross-origin WebSocket: got %v, want status 403", err)
 	}
-	must(t, s.RemoveAccount("operate", ""))
+	must(t, s.RemoveAccount(api.Account{Name: "operate"}))
 	for ctx.Err() == nil {
 		if _, _, err := open.Read(ctx); err != nil {
 			break

@@ -52,7 +52,7 @@ func (refusingAgent) TakeOverForCommand(context.Context, string) (bool, error) {
 
 func (refusingAgent) Route(string) (http.RoundTripper, error) { return nil, nil }
 
-func (refusingAgent) UploadImage(context.Context, string, int64, io.Reader) (api.Image, error) {
+func (refusingAgent) UploadImage(context.Context, api.ImageUpload, io.Reader) (api.Image, error) {
 	return api.Image{}, api.Errorf(api.Conflict, "no space")
 }
 

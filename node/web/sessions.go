@@ -78,7 +78,7 @@ func (k *Authenticator) startSession(s session, lifetime time.Duration) string {
 
 // NewLoginLinkSecret returns the secret of a one-time login link for an administrator.
 func (k *Authenticator) NewLoginLinkSecret() string {
-	return k.startSession(session{Principal: Principal{"root", api.Administer}, kind: unusedLink}, LoginLinkLifetime)
+	return k.startSession(session{Principal: Principal{linkUser, api.Administer}, kind: unusedLink}, LoginLinkLifetime)
 }
 
 // EndSession invalidates the session with the given secret.

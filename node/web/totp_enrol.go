@@ -105,7 +105,7 @@ func (s *Server) enrolOwnFactor(w http.ResponseWriter, r *http.Request, who Prin
 
 	if err := s.confirmLogin(r, who.Name, in.Password, in.OldCode); err != nil {
 		s.loginFailed(r, who.Name, err)
-		writeError(w, http.StatusForbidden, api.Errorf(codeForbidden, "%v", err))
+		writeError(w, http.StatusForbidden, refusalOfProof(err))
 		return
 	}
 

@@ -70,8 +70,9 @@ func TestViewerEnrolsOwnSecondFactor(t *testing.T) {
 
 func TestOnlyLocalUsersEnrolThemselves(t *testing.T) {
 	s := newSite(t, respondWith("{}"))
-	_, err := s.SetAccount(api.Account{Name: "root", User: true, Secret: ownPassword}) // the name of a login link's session
+	hash, err := s.hashPassword(ownPassword, "salt")
 	must(t, err)
+	must(t, s.accounts.Set(linkUser, &account{Role: api.Look, Salt: "salt", Hash: hash})) // 0.5.0 has allowed that name
 
 	s.enrol(http.StatusForbidden, s.session(), ownPassword, "")
 	s.enrol(http.StatusForbidden, s.token(api.Administer), ownPassword, "")

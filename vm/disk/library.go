@@ -231,9 +231,20 @@ const maxUploadNameBytes = 200
 // ErrImageBusy refuses an upload while another operation holds the image of that name.
 var ErrImageBusy = errors.New("an image of that name is being uploaded or removed")
 
+// ErrImageExists refuses an upload that may not replace an earlier one.
+var ErrImageExists = errors.New("an image of that name already exists")
+
+// ImageUpload describes the file in an upload.
+type ImageUpload struct {
+	Name     string
+	Size     int64 // -1 if it is unknown
+	IfAbsent bool  // refuse to replace an upload of that name
+}
+
 // Upload stores content as an image, in place of an earlier upload of that name. Like a download, the image is
-// decompressed and may not refer to other files. size is -1 if it is unknown. A failed upload leaves nothing behind.
-func (l *ImageDownloadCache) Upload(ctx context.Context, name string, size int64, content io.Reader) (e DownloadedImage, err error) {
+// decompressed and may not refer to other files. A failed upload leaves nothing behind.
+func (l *ImageDownloadCache) Upload(ctx context.Context, upload ImageUpload, content io.Reader) (e DownloadedImage, err error) {
+	name, size := upload.Name, upload.Size
 	if name == "" || len(name) > maxUploadNameBytes || name[0] == '.' || strings.ContainsAny(name, `/\`) ||
 		!utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl) {
 		return e, fmt.Errorf("%w: upload %.80q: use a file name of at most %d bytes that does not begin with a dot",
@@ -249,6 +260,9 @@ func (l *ImageDownloadCache) Upload(ctx context.Context, name string, size int64
 		return e, fmt.Errorf("upload %s: %w", name, err)
 	}
 	defer release()
+	if _, err := readEntry(dir); err == nil && upload.IfAbsent {
+		return e, fmt.Errorf("upload %s: %w", name, ErrImageExists)
+	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return e, err
 	}

@@ -12,7 +12,7 @@ func TestImageCopyIsWholeOrAbsent(t *testing.T) {
 	from := &ImageDownloadCache{Dir: t.TempDir()}
 	to := &ImageDownloadCache{Dir: t.TempDir()}
 	content := append(make([]byte, 4<<20), "end"...)
-	image, err := from.Upload(t.Context(), "a.raw", -1, bytes.NewReader(content))
+	image, err := from.Upload(t.Context(), ImageUpload{Name: "a.raw", Size: -1}, bytes.NewReader(content))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -302,10 +302,26 @@ func TestSecondUploadIsRefused(t *testing.T) {
 		cache := &ImageDownloadCache{Dir: t.TempDir()}
 		stalled, client := io.Pipe()
 		defer client.CloseWithError(io.ErrClosedPipe)
-		go func() { _, _ = cache.Upload(t.Context(), "a.iso", -1, stalled) }()
+		go func() { _, _ = cache.Upload(t.Context(), ImageUpload{Name: "a.iso", Size: -1}, stalled) }()
 		synctest.Wait()
-		if _, err := cache.Upload(t.Context(), "a.iso", -1, strings.NewReader("x")); !errors.Is(err, ErrImageBusy) {
+		if _, err := cache.Upload(t.Context(), ImageUpload{Name: "a.iso", Size: -1}, strings.NewReader("x")); !errors.Is(err, ErrImageBusy) {
 			t.Errorf("got %v", err)
 		}
 	})
+}
+
+func TestUploadIfAbsentReplacesNothing(t *testing.T) {
+	cache := &ImageDownloadCache{Dir: t.TempDir()}
+	upload := ImageUpload{Name: "a,b.raw", Size: -1, IfAbsent: true}
+	first := bytes.Repeat([]byte("x"), 512)
+	image, err := cache.Upload(t.Context(), upload, bytes.NewReader(first))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	_, err = cache.Upload(t.Context(), upload, strings.NewReader(strings.Repeat("y", 512)))
+	content, _ := os.ReadFile(image.Path)
+	if !errors.Is(err, ErrImageExists) || !bytes.Equal(content, first) {
+		t.Errorf("the second upload leaves %.4q: %v", content, err)
+	}
 }

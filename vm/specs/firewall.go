@@ -310,3 +310,9 @@ func (s Spec) checkRules(f *Problems, flag string, rules []string) {
 		}
 	}
 }
+
+// FirewallProblems is the part of Problems that concerns the rules.
+func (s Spec) FirewallProblems() (f Problems) {
+	s.checkFirewall(&f)
+	return f
+}

@@ -17,6 +17,8 @@ type Surroundings struct {
 	HasDestination bool // a host other than its owner accepts guests
 	CanTakeOver    bool // it is stopped, its owner is lost, and a command would move it to its replica
 	IsAtOtherSite  bool // it has gone to another site, and has left a stopped copy here
+	// AttachedDisk is the name of a disk of a snapshot or backup that it has, if any.
+	AttachedDisk string
 }
 
 // Guest returns v with its health, the state of its protection and its actions.
@@ -24,6 +26,7 @@ func Guest(v api.VM, around Surroundings) api.VM {
 	v.Health = guestHealth(v)
 	v.Protection = Protection(v)
 	v.Refusals = refusals(v, around)
+	v.Cautions = cautions(v, around)
 	v.Actions = actions(v, around)
 	return v
 }
@@ -124,6 +127,14 @@ func refusals(v api.VM, around Surroundings) map[string]string {
 	}
 
 	switch {
+	case !isFromOwner(v) && !around.CanTakeOver:
+		reasons[api.ActionRestore] = "its host does not answer"
+		reasons[api.ActionCapture] = "its host does not answer"
+	case v.Locked:
+		reasons[api.ActionRestore] = "it is locked; an admin must unlock it first"
+	}
+
+	switch {
 	case v.Locked && !around.IsAtOtherSite:
 		reasons[api.ActionRemove] = "it is locked; unlock it first"
 	case !isFromOwner(v):
@@ -136,6 +147,15 @@ func refusals(v api.VM, around Surroundings) map[string]string {
 		return nil
 	}
 	return reasons
+}
+
+func cautions(v api.VM, around Surroundings) map[string]string {
+	if around.AttachedDisk == "" {
+		return nil
+	}
+
+	text := v.Name + " could boot from the attached disk " + around.AttachedDisk + ", whose file systems may have the UUIDs of its own; detach that first"
+	return map[string]string{string(api.Start): text, string(api.Reboot): text, string(api.Reset): text}
 }
 
 func actions(v api.VM, around Surroundings) []string {

@@ -69,3 +69,21 @@ func TestGuest(t *testing.T) {
 		}
 	}
 }
+
+func TestObstaclesAreToldBeforehand(t *testing.T) {
+	v := running("web", "a", "b")
+	if plain := Guest(v, Surroundings{}); plain.Cautions != nil || plain.Refusals[api.ActionRestore] != "" {
+		t.Errorf("a plain guest has the cautions %q and the refusals %q", plain.Cautions, plain.Refusals)
+	}
+
+	v.Locked = true
+	v = Guest(v, Surroundings{AttachedDisk: "stored1"})
+	if !strings.Contains(v.Cautions[string(api.Reboot)], "stored1") || !strings.Contains(v.Refusals[api.ActionRestore], "locked") {
+		t.Errorf("the cautions are %q, and the refusals %q", v.Cautions, v.Refusals)
+	}
+
+	loseOwner(&v)
+	if refusals := Guest(v, Surroundings{}).Refusals; !strings.Contains(refusals[api.ActionRestore], "its host") || refusals[api.ActionCapture] == "" {
+		t.Errorf("without its host, the refusals are %q", refusals)
+	}
+}

@@ -91,6 +91,8 @@ func (u *user) testAccounts() {
 		}
 	}
 	u.logInAsAnna()
+	u.awaitElement(".verdict", "")
+	u.openPage("access")
 	u.awaitElement("h1", "requires the admin role")
 	u.pressKey("/", 0, 0)
 	u.awaitElement("dialog[open]", "Go to a guest")

@@ -51,12 +51,18 @@ type chromium struct {
 
 func startChromium(t *testing.T, l *lab.Lab) *chromium {
 	t.Helper()
+	return startChromiumAfter(t, browserNetScript, l.SwitchNetNamespace())
+}
+
+// startChromiumAfter starts the browser through a script that gives it its network. The script gets argument as $0.
+func startChromiumAfter(t *testing.T, netScript, argument string) *chromium {
+	t.Helper()
 	childRequests, requests, err := os.Pipe()
 	must(t, err)
 	responses, childResponses, err := os.Pipe()
 	must(t, err)
 	// The lab needs root, and Chromium starts as root only with --no-sandbox.
-	cmd := exec.Command("sh", "-c", browserNetScript, l.SwitchNetNamespace(), *browser,
+	cmd := exec.Command("sh", "-c", netScript, argument, *browser,
 		"--headless", "--no-sandbox", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir(),
 		"--ignore-certificate-errors", "--no-proxy-server", "--disable-gpu", "--disable-quic", "--no-first-run", "--hide-scrollbars",
 		"--disable-background-networking", "--disable-component-update", "--disable-sync")
@@ -151,18 +157,25 @@ func (u *user) setViewport(width, height int, scheme string) {
 	must(u.t, u.eval("scrollTo(0, 0), "+nextPaintScript, nil))
 }
 
+func (u *user) axeViolations() (found []string) {
+	u.t.Helper()
+	var loaded bool
+	must(u.t, u.eval("'axe' in window", &loaded))
+	if !loaded {
+		axe, err := os.ReadFile(*axeCore)
+		must(u.t, err)
+		must(u.t, u.eval(string(axe), nil))
+	}
+
+	must(u.t, u.eval(axeViolationsScript, &found))
+	return found
+}
+
 // checkPage renders the page at phone and desktop widths, in dark and light mode, and saves a
 // screenshot of each. The page must fit the width, and axe-core must find no serious accessibility
 // violation.
 func (u *user) checkPage(name string) {
 	u.t.Helper()
-	axe, err := os.ReadFile(*axeCore)
-	must(u.t, err)
-	var loaded bool
-	must(u.t, u.eval("'axe' in window", &loaded))
-	if !loaded {
-		must(u.t, u.eval(string(axe), nil))
-	}
 	for _, width := range []int{390, 1280} {
 		for _, scheme := range []string{"dark", "light"} {
 			var size [2]int
@@ -171,8 +184,7 @@ func (u *user) checkPage(name string) {
 			u.setViewport(width, min(size[1], 2200), scheme)
 			variant := fmt.Sprintf("%s-%d-%s", name, width, scheme)
 			u.screenshot(variant)
-			var found []string
-			must(u.t, u.eval(axeViolationsScript, &found))
+			found := u.axeViolations()
 			if size[0] > width {
 				found = append(found, fmt.Sprintf("it is %d pixels wide", size[0]))
 			}

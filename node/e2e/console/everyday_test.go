@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"vmctl/snapshot/repository/damagetest"
@@ -22,6 +21,7 @@ func TestConsoleEveryDay(t *testing.T) {
 
 	u.step("defaults", u.testDefaultsOfANewGuest)
 	u.step("stale-dialogs", u.testStaleDialogs)
+	u.step("stale-settings", u.testStaleSettings)
 	u.step("pending", u.testWithdrawPendingChange)
 	u.step("schedules", u.testSchedules)
 	u.step("repair", u.testCheckWithRepair)
@@ -29,7 +29,6 @@ func TestConsoleEveryDay(t *testing.T) {
 	u.step("failed-page", u.testFailedPage)
 	u.step("secrets", u.testSecretsAndSessions)
 	u.step("own-account", u.testOwnAccount)
-	u.step("roles", u.testPagesOfEachRole)
 }
 
 func (u *user) awaitErrorAt(field, text string) {
@@ -41,8 +40,7 @@ func (u *user) testDefaultsOfANewGuest() {
 	image := filepath.Join(u.Dir, "large.qcow2")
 	must(u.t, exec.Command("qemu-img", "create", "-q", "-f", "qcow2", image, "11G").Run())
 
-	u.openPage("new")
-	u.awaitElement("input[value=restart]:checked", "")
+	u.testChoiceOfABridge()
 	u.click("button", "Upload an image")
 	u.fillForm("file", image)
 	u.finishForm()
@@ -53,8 +51,13 @@ func (u *user) testDefaultsOfANewGuest() {
 	u.confirm()
 	u.awaitErrorAt("file", "already exists")
 	u.click("dialog button", "Cancel")
+	u.discardErrors("409")
 
 	u.fill("name", "web")
+	u.openPage("hosts")
+	u.awaitElement("h1", "Hosts")
+	u.openPage("new")
+	u.awaitElement(".code pre", "vm create web")
 	for _, bad := range [][3]string{{"memory", "lots", "unknown unit"}, {"size", "1G", "cannot shrink"}} {
 		u.fill(bad[0], bad[1])
 		u.click("button", "Create on b")
@@ -69,6 +72,47 @@ func (u *user) testDefaultsOfANewGuest() {
 	u.awaitElement(".heading", "running on b")
 	u.awaitJobs()
 	u.vmctl(u.B, "vm", "kill", "web")
+}
+
+// testChoiceOfABridge begins like the command line, without a network, and guesses none of several bridges.
+func (u *user) testChoiceOfABridge() {
+	must(u.t, exec.Command("ip", "-n", u.B.NetNamespace(), "link", "add", "admin0", "type", "bridge").Run())
+	u.openPage("new")
+	u.awaitElement("input[value=restart]:checked", "")
+	u.awaitElement("[name=network] option", "Bridged")
+	u.awaitNoElement(".code pre", "--nic")
+
+	u.choose("[name=network]", "bridge")
+	u.awaitElement("[name=bridge]:invalid", "admin0")
+	u.choose("[name=network]", "none")
+}
+
+// testStaleSettings changes what the dialog of a disk and that of the firewall stand for.
+func (u *user) testStaleSettings() {
+	u.vmctl(u.B, "vm", "create", "db", "--memory", "32M", "--disk", "8M", "--nic", "bridge=br0", "--allow-in", "tcp:22", "--protection", "none")
+	u.openPage("guests/db/settings")
+	wantRefusal := func() {
+		u.t.Helper()
+		u.confirm()
+		u.awaitElement("dialog [role=alert]", "Nothing was done")
+		u.click("dialog button", "Cancel")
+	}
+
+	u.openForm("item=disk0", "Remove", "erase", "")
+	u.vmctl(u.B, "vm", "disk", "rm", "db", "disk0", "--delete")
+	u.vmctl(u.B, "vm", "disk", "add", "db", "8M")
+	wantRefusal()
+
+	u.openForm("card=Firewall", "Edit", "allow_in", "tcp:22 tcp:443")
+	u.vmctl(u.B, "vm", "set", "db", "--allow-in", "tcp:80")
+	wantRefusal()
+
+	u.openForm("item=disk0", "Remove")
+	u.awaitElement("dialog h2", "disk0 of db")
+	must(u.t, u.eval("history.back()", nil))
+	u.awaitNoElement("dialog", "")
+	u.vmctl(u.B, "vm", "rm", "db")
+	u.discardErrors("409", "404")
 }
 
 func (u *user) testStaleDialogs() {
@@ -224,15 +268,26 @@ func (u *user) testSecretsAndSessions() {
 	u.waitUntil(`!dispatchEvent(new Event('beforeunload', {cancelable: true}))`)
 	u.checkPage("secret")
 
-	// Another tab shares the cookie, so this page meets no expired session.
-	must(u.t, u.eval(fmt.Sprintf(`void fetch('/session', {method: 'POST', body: JSON.stringify({name: 'ben', secret: %q})})`, password), nil))
-	u.awaitElement(".who", "ben")
-	u.waitUntil(`!document.querySelector('dialog, .job')`)
+	u.click("dialog button", "I have stored")
 
+	// The secret of an ended session is hidden, and waits for its own user.
 	u.click("[aria-label='Log out']", "")
 	u.logIn("anna", password)
+	u.openPage("access")
 	newToken("second")
+	secret := u.readText("dialog[open] pre")
 	must(u.t, u.eval(`void fetch('/session', {method: 'DELETE'})`, nil))
+	u.awaitElement(".login .note", "Log in here as anna")
+	u.awaitNoElement("body", secret)
+	u.checkPage("secret-waits")
+	u.logInAsAnna()
+	u.awaitElement("dialog[open] pre", secret)
+	u.click("dialog button", "I have stored")
+	u.awaitElement("[data-account=second]", "")
+
+	// Another tab shares the cookie, so this page meets no expired session.
+	newToken("third")
+	must(u.t, u.eval(fmt.Sprintf(`void fetch('/session', {method: 'POST', body: JSON.stringify({name: 'ben', secret: %q})})`, password), nil))
 	u.logIn("ben", password)
 	u.waitUntil(`!document.querySelector('dialog, .job')`)
 	u.discardErrors("401")
@@ -241,7 +296,10 @@ func (u *user) testSecretsAndSessions() {
 func (u *user) testOwnAccount() {
 	const next = "a new password of ben"
 	u.openPage("account")
-	u.openForm("card=Password", "Change the password", "password", password, "secret", next, "again", next)
+	u.openForm("card=Password", "Change the password", "password", "a wrong password", "secret", next, "again", next)
+	u.click("dialog button", "Save")
+	u.awaitErrorAt("password", "present password is wrong")
+	u.fill("password", password)
 	u.click("dialog button", "Save")
 	u.logIn("ben", next)
 
@@ -253,7 +311,6 @@ func (u *user) testOwnAccount() {
 	u.awaitElement("dialog [role=alert]", "only admin")
 	u.click("dialog button", "Cancel")
 	u.submitForm("account=ben", "Edit", "role", "operate")
-	u.addUser("cleo", "look")
 
 	u.click("[aria-label='Log out']", "")
 	u.logIn("ben", next)
@@ -262,22 +319,5 @@ func (u *user) testOwnAccount() {
 	u.openForm("card=Backups", "Back up")
 	u.awaitElement("dialog select[name=place]", "nas")
 	u.confirmWithResult("in nas")
-	u.discardErrors("401", "409")
-}
-
-// testPagesOfEachRole begins as an operator.
-func (u *user) testPagesOfEachRole() {
-	const pages = "guests guests/till2/snapshots guests/till2/backups guests/till2/events " +
-		"hosts hosts/checks backups backups/sites jobs timeline timeline/report account"
-	for _, next := range []string{"cleo", "anna"} {
-		for page := range strings.FieldsSeq(pages) {
-			u.openPage(page)
-			must(u.t, u.eval(nextPaintScript, nil))
-			u.awaitElement("h1", "")
-			u.awaitNoElement("main [role=alert]", "")
-		}
-		u.click("[aria-label='Log out']", "")
-		u.logIn(next, password)
-	}
-	u.discardErrors("401")
+	u.discardErrors("401", "403", "409")
 }

@@ -48,6 +48,7 @@ func (u *user) testCreateGuest() {
 	u.discardErrors("400")
 	u.click("summary", "")
 	u.awaitElement("details[open]", "")
+	u.choose("[name=network]", "bridge")
 	for name, value := range map[string]string{
 		"name": "till", "memory": "160M", "image": u.files.Disk, "size": "", "cdrom": u.createISO("installer.iso"),
 		"kernel": u.files.Kernel, "initrd": u.files.Initrd, "append": line, "ip": lab.GuestAddr + "/24", "gateway": lab.SwitchAddr,
@@ -115,6 +116,7 @@ func (u *user) testScreen() {
 	u.fill("text", text+"\n")
 	u.click("dialog button", "Type")
 	u.awaitElement(".job", "")
+	u.awaitElement(".glass canvas:focus", "")
 	u.awaitJobs()
 	u.waitUntil(`(c => c.getContext('2d').getImageData(0, 0, c.width, c.height).data.some((v, i) => i % 4 < 3 && v > 100))` +
 		`(document.querySelector('.glass canvas'))`)
@@ -183,6 +185,7 @@ func (u *user) testPowerButtons() {
 	u.openPage("guests/till/screen")
 	u.click("button", "Ctrl-Alt-Del")
 	u.click("dialog button", "Send")
+	u.awaitElement(".glass canvas:focus", "")
 	u.openPage("guests/till/serial")
 	u.awaitElement(terminalSelector, "recovery complete") // printed by ext4 during the reboot
 	u.awaitElement(terminalSelector, "ready>")

@@ -94,6 +94,7 @@ func TestConsoleOfASite(t *testing.T) {
 	u.openPage("new")
 	u.awaitElement("form button.primary", "Create on the best host and start")
 	u.choose("[name=host]", "c")
+	u.choose("[name=network]", "bridge")
 	u.choose("[name=bridge]", "br0")
 	u.choose("[name=firmware]", "uefi")
 	u.awaitElement("form button.primary", "Create on c")

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/backupconfig"
 	"vmctl/node/records"
 	"vmctl/node/service/snapshots"
 	"vmctl/snapshot"
@@ -159,9 +160,7 @@ func (ts *Targets) Backups(ctx context.Context, guestName string) (out api.Backu
 		return cmp.Or(cmp.Compare(names[x.VM], names[y.VM]), cmp.Compare(x.VM, y.VM))
 	})
 	out = api.BackupList{Backups: []api.Backup{}, Away: map[string]string{}, Warnings: warnings}
-	for _, p := range targets {
-		out.Places = append(out.Places, p.Name)
-	}
+	out.Places = writableNames(targets, unreachable)
 	for _, t := range list {
 		view := t.view()
 		view.VM = names[t.VM]
@@ -171,6 +170,17 @@ func (ts *Targets) Backups(ctx context.Context, guestName string) (out api.Backu
 		out.Away[target] = oneLine(err)
 	}
 	return out, nil
+}
+
+// writableNames leaves out the targets that are known to be read-only.
+func writableNames(targets []records.BackupTarget, unreachable map[string]error) (names []string) {
+	for _, p := range targets {
+		mayHang := unreachable[p.Name] != nil && !backupconfig.IsBucket(p.URL)
+		if mayHang || !isReadOnly(p) {
+			names = append(names, p.Name)
+		}
+	}
+	return names
 }
 
 // listReadable returns the readable backups in a target, and the keys of its unreadable records.

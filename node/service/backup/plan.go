@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -52,12 +53,21 @@ func (ts *Targets) PlanBackups(ctx context.Context, target string, plan api.Back
 		plan.Warning = "the schedule " + misreading
 	}
 
-	mustBeNew := plan.IfAbsent
-	plan.IfAbsent = false
-	return plan, ts.catalog.update(key, func(r *records.BackupCatalogEntry) error {
+	plans, err := ts.catalog.plans(p.Name)
+	if err != nil {
+		return plan, err
+	}
+	common := matchPlan(plans, "")
+
+	mustBeNew, expected := plan.IfAbsent, plan.IfUnchanged
+	plan.IfAbsent, plan.IfUnchanged = false, nil
+	err = ts.catalog.update(key, func(r *records.BackupCatalogEntry) error {
 		if mustBeNew && r.Plan != nil {
 			return api.Errorf(api.Conflict, "add a schedule: target %s already has one for %s: %s", p.Name, cmp.Or(name, "all guests"), r.Plan.Schedule).
 				WithHint("Edit that schedule. It can name several times, as in \"02,14:00\".").WithField("vm")
+		}
+		if err := checkUnchanged(cmp.Or(r.Plan, common), expected); err != nil {
+			return err
 		}
 		r.Plan = &records.BackupPlan{
 			Target: p.Name, VM: plan.VM, VMName: name, Schedule: plan.Schedule, Keep: plan.Keep,
@@ -65,6 +75,27 @@ func (ts *Targets) PlanBackups(ctx context.Context, target string, plan api.Back
 		}
 		return nil
 	})
+	if err == nil {
+		ts.recordPlan(p.Name, name, fmt.Sprintf("%s; retention: %s", cmp.Or(plan.Schedule, "by hand"), backupconfig.RetentionText(plan.Keep)))
+	}
+	return plan, err
+}
+
+func (ts *Targets) recordPlan(target, guestName, text string) {
+	ts.Journal.Record(events.Info, "backup-schedule-changed", guestName,
+		fmt.Sprintf("the backups of %s to %s: %s", cmp.Or(guestName, "all guests"), target, text))
+}
+
+// checkUnchanged refuses a request that expects other settings than a plan has. Either may be nil.
+func checkUnchanged(plan *records.BackupPlan, expected *api.BackupPlanSettings) error {
+	var settings api.BackupPlanSettings
+	if plan != nil {
+		settings = api.BackupPlanSettings{Schedule: plan.Schedule, Keep: plan.Keep, NoMemory: plan.NoMemory, Quiesce: plan.Quiesce}
+	}
+	if expected != nil && !reflect.DeepEqual(*expected, settings) {
+		return api.Errorf(api.Conflict, "somebody has changed this schedule in the meantime").WithHint("Nothing was done. Look at the schedules again.")
+	}
+	return nil
 }
 
 // effectivePlan returns the backup plan that applies to a guest. It returns nil if the guest has no
@@ -159,6 +190,13 @@ func (ts *Targets) removePlan(ctx context.Context, target records.BackupTarget, 
 	if len(matches) == 0 && name != "" {
 		matches = slices.DeleteFunc(plans, func(plan records.BackupPlan) bool { return ts.removedGuestName(ctx, target, plan) != name })
 	}
+	for _, plan := range matches {
+		if err := checkUnchanged(&plan, request.IfUnchanged); err != nil {
+			return request, err
+		}
+	}
+	request.IfUnchanged = nil
+
 	if request.WasOff = len(matches) == 0; request.WasOff {
 		if notFound != nil {
 			return request, notFound
@@ -170,6 +208,10 @@ func (ts *Targets) removePlan(ctx context.Context, target records.BackupTarget, 
 		if err := ts.catalog.remove(records.BackupPlanKey(target.Name, plan.VM)); err != nil {
 			return request, err
 		}
+	}
+
+	if !request.WasOff {
+		ts.recordPlan(target.Name, ts.Guests.NameOf(ha.GuestID(request.VM)), "the schedule is removed")
 	}
 
 	request.Warning = ""

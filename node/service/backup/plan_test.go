@@ -131,6 +131,57 @@ func TestAddingReplacesNothing(t *testing.T) {
 	b.Must(err)
 }
 
+func TestScheduleIsNotSavedOverANewerOne(t *testing.T) {
+	b := newFixture(t)
+	b.addDirectoryTarget("nas")
+	b.AddGuest("till")
+	save := func(guest string, last int, seen api.BackupPlanSettings) error {
+		plan := api.BackupPlan{VM: guest, Schedule: "daily", Keep: api.BackupRetention{Last: last}, IfUnchanged: &seen}
+		_, err := b.PlanBackups(t.Context(), "nas", plan)
+		return err
+	}
+	keeping := func(last int) api.BackupPlanSettings {
+		return api.BackupPlanSettings{Schedule: "daily", Keep: api.BackupRetention{Last: last}}
+	}
+
+	for i, step := range []struct {
+		guest     string
+		last      int
+		seen      api.BackupPlanSettings
+		isRefused bool
+	}{
+		{"", 2, keeping(2), true}, // it has been removed
+		{"", 2, api.BackupPlanSettings{}, false},
+		{"", 30, keeping(2), false},
+		{"", 2, keeping(2), true},
+		{"till", 2, keeping(2), true},
+		{"till", 5, keeping(30), false},
+		{"till", 2, keeping(30), true},
+		{"till", 2, keeping(5), false},
+	} {
+		err := save(step.guest, step.last, step.seen)
+		if (err != nil) != step.isRefused || (err != nil && snapshotstest.ErrorCode(err) != api.Conflict) {
+			t.Errorf("step %d: %v", i, err)
+		}
+	}
+
+	_, err := b.PlanBackups(t.Context(), "nas", api.BackupPlan{Off: true, IfUnchanged: new(keeping(2))})
+	if snapshotstest.ErrorCode(err) != api.Conflict {
+		t.Errorf("the removal of a changed schedule: %v", err)
+	}
+	_, err = b.PlanBackups(t.Context(), "nas", api.BackupPlan{Off: true, IfUnchanged: new(keeping(30))})
+	b.Must(err)
+}
+
+func TestReplacedTargetIsTold(t *testing.T) {
+	b := newFixture(t)
+	dir := b.addDirectoryTarget("nas")
+	b.Must(b.CheckPlaceIsAt("nas", "dir:"+dir))
+	if err := b.CheckPlaceIsAt("nas", "dir:/mnt/former"); snapshotstest.ErrorCode(err) != api.Conflict {
+		t.Errorf("got %v", err)
+	}
+}
+
 // Only an admin may list the targets, but an operator must choose one.
 func TestListOfBackupsNamesTheTargets(t *testing.T) {
 	b := newFixture(t)
@@ -138,6 +189,11 @@ func TestListOfBackupsNamesTheTargets(t *testing.T) {
 	list, err := b.Targets.Backups(t.Context(), "")
 	if err != nil || strings.Join(list.Places, " ") != "nas" {
 		t.Errorf("the targets are %q: %v", list.Places, err)
+	}
+
+	past := records.BackupTarget{Name: "past", URL: "s3:https://s3.example.com/bucket?as-of=2026-01-02T03:04:05Z"}
+	if names := writableNames([]records.BackupTarget{past}, nil); len(names) > 0 {
+		t.Errorf("the read-only targets %q are offered", names)
 	}
 }
 
@@ -214,7 +270,7 @@ func TestScheduleComesBackWithEveryField(t *testing.T) {
 		Keep: api.BackupRetention{Last: 1, Hourly: 2, Daily: 3, Weekly: 4, Monthly: 5, Yearly: 6},
 	}
 	unset := snapshotstest.UnsetFields(want)
-	if strings.Join(unset, " ") != "if_absent next_runs off removed_vm warning was_off" { // those are no settings
+	if strings.Join(unset, " ") != "if_absent if_unchanged next_runs off removed_vm warning was_off" { // those are no settings
 		t.Errorf("the test leaves %q unset", unset)
 	}
 

@@ -264,6 +264,16 @@ func (ts *Targets) Places(ctx context.Context) ([]api.BackupTarget, error) {
 	return views, err
 }
 
+// CheckPlaceIsAt refuses a target that has another URL than the caller has seen.
+func (ts *Targets) CheckPlaceIsAt(targetName, url string) error {
+	p, err := ts.catalog.target(targetName)
+	if err == nil && p.URL != url {
+		return api.Errorf(api.Conflict, "somebody has replaced target %s in the meantime: it is at %s now", targetName, p.URL).
+			WithHint("Nothing was done. Look at the targets again.")
+	}
+	return err
+}
+
 // RemovePlace removes a backup target from all nodes. The data in the target is not deleted.
 func (ts *Targets) RemovePlace(ctx context.Context, targetName string) error {
 	if targetName == "" {

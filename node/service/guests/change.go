@@ -177,6 +177,9 @@ func (e *Editor) reconfigure(ctx context.Context, g *guest.Guest, op *guest.Oper
 	wasPending := g.State().Record().Pending
 	pending, replaced := e.pendingAfter(wasPending, old, spec, requested)
 	warnings = append(warnings, replaced...)
+	if err := checkRulesFitPending(old, spec, pending); err != nil {
+		return api.VM{}, err
+	}
 	op.Plan(changeParams(op.Header().Kind, old, spec, pending, requested))
 	if err := op.Store(); err != nil {
 		return api.VM{}, err
@@ -435,6 +438,11 @@ func (e *Editor) RemoveNIC(ctx context.Context, guestName, macOrIndex string) (a
 	return e.Reconfigure(ctx, guestName, operation.Change, false, func(g *guest.Guest) (SpecChange, error) {
 		spec := g.Spec()
 		i := spec.FindNIC(macOrIndex)
+		pending := g.State().Record().Pending
+		next := pending.AppliedTo(spec)
+		if at := next.FindNIC(macOrIndex); i < 0 && at >= 0 { // it was to be added at the next start
+			return SpecChange{Spec: spec, replacesPending: true, pending: specs.NewPending(spec, specs.EditNICs(next, at), pending.Disks())}, nil
+		}
 		if i < 0 {
 			return SpecChange{}, api.Errorf(api.NotFound, "remove NIC %s of %s: it has no such NIC", macOrIndex, guestName).
 				WithHint("Give the NIC's MAC address or its index in the spec, starting at 0; see `vmctl vm show %s`.", guestName)

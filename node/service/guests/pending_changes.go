@@ -286,3 +286,16 @@ func (e *Editor) pendingAfter(before *specs.Pending, old, spec specs.Spec, chang
 	}
 	return after, warnings
 }
+
+// checkRulesFitPending refuses new firewall rules that the pending NICs cannot have, because the next start would then leave those out.
+func checkRulesFitPending(old, spec specs.Spec, pending *specs.Pending) error {
+	if pending == nil || (slices.Equal(old.AllowIn, spec.AllowIn) && slices.Equal(old.AllowOut, spec.AllowOut)) {
+		return nil
+	}
+
+	problems := pending.AppliedTo(spec).FirewallProblems()
+	if len(problems) == 0 {
+		return nil
+	}
+	return api.Errorf(api.Conflict, "change the rules of %s: they do not fit its pending changes: %s", spec.Name, problems[0])
+}

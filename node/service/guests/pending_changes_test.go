@@ -144,3 +144,23 @@ func TestDiskThatCannotBePluggedInWaits(t *testing.T) {
 		}
 	})
 }
+
+func TestPendingNICLimitsTheRulesAndCanBeRemoved(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		const mac = "52:54:00:00:00:01"
+		p := guests.PendingChanges{Editor: n.Editor, Creator: n.Creator, Power: n.Power}
+		n.MustRun(agenttest.Spec("web", specs.ProtectNone))
+		before := n.Show("web").HardwareRevision
+
+		n.Must(errorOf(p.AddNICOrDefer(t.Context(), "web", specs.NIC{Type: specs.NICUser, MAC: mac}, false)))
+		if v := n.Show("web"); len(v.Pending) == 0 || v.HardwareRevision == before {
+			t.Fatalf("%v is pending, and the revision is %s as before", v.Pending, v.HardwareRevision)
+		}
+		n.WantRefusal(n.Set("web", "allow_in: ['tcp:22']", false), api.Conflict, "pending changes")
+
+		n.Must(errorOf(n.Editor.RemoveNIC(t.Context(), "web", mac)))
+		if pending := n.Show("web").Pending; len(pending) > 0 {
+			t.Errorf("%v is still pending", pending)
+		}
+	})
+}

@@ -147,6 +147,18 @@ func describeChanges(now, restored specs.Spec, leaving []specs.Disk) (changes []
 		}
 	}
 
+	for _, a := range now.Attachments {
+		if !slices.Contains(restored.Attachments, a) {
+			changes = append(changes, a.Name+" is detached")
+		}
+	}
+	for _, a := range restored.Attachments {
+		if !slices.Contains(now.Attachments, a) {
+			changes = append(changes, a.Name+" is attached")
+		}
+	}
+
+	now.Attachments, restored.Attachments = nil, nil
 	now.Disks, now.NICs = nil, nil
 	restored.Disks, restored.NICs = nil, nil
 	describe("", now, restored)

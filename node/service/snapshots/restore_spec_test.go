@@ -94,3 +94,10 @@ func TestDisksWithoutIDsAreToldApartByTheirTraces(t *testing.T) {
 		}
 	}
 }
+
+func TestAnAttachmentIsOneChange(t *testing.T) {
+	now := specs.Spec{Attachments: []specs.Attachment{{Name: "stored1", Slot: 1, Disk: "disk0"}}}
+	if got := describeChanges(now, specs.Spec{}, nil); !slices.Equal(got, []string{"stored1 is detached"}) {
+		t.Errorf("got %q", got)
+	}
+}

@@ -86,7 +86,7 @@ func (s *Service) ShowSnapshot(ctx context.Context, vmName, snapshotName string)
 func (s *Service) view(list []storedSnapshot, snap storedSnapshot) api.Snapshot {
 	v := api.Snapshot{
 		VM: snap.Spec.Name, UUID: snap.VM, Name: snap.Name, ID: snap.ID, Node: snap.Node,
-		Nodes: snap.nodes, Time: api.Time{Time: snap.Time}, Description: snap.Description,
+		Nodes: snap.nodes, Time: api.Time{Time: snap.Time}, Description: snap.Description, Temporary: snap.Passing,
 		State: snap.RunState, Memory: snap.Memory, Quiesced: snap.Quiesced, PauseMS: float64(snap.Pause.Microseconds()) / 1000,
 		Bytes: snap.Bytes, StoredBytes: snap.AddedBytes, Disks: []api.SnapshotDisk{}, Machine: snap.Spec.Machine, QEMU: snap.QEMU, Spec: &snap.Spec,
 	}
@@ -121,8 +121,8 @@ func (s *Service) RemoveSnapshot(ctx context.Context, vmName, snapshotName strin
 		return s.removeDamagedSnapshot(ctx, snapshotName, err)
 	}
 	if g := s.attacherOf(snap); g != nil {
-		return api.Errorf(api.Conflict, "remove snapshot %s of %s: one of its disks is attached to %s", snapshotName, vmName, g.Name()).
-			WithHint("First remove that disk with `vmctl vm disk rm`.")
+		return api.Errorf(api.Conflict, "remove snapshot %s: one of its disks is attached to %s", snap.Name, g.Name()).
+			WithHint("First detach that disk in the guest's settings, or with `vmctl vm disk rm`.")
 	}
 	if s.isInUse(snap) {
 		return api.Errorf(api.Conflict, "remove snapshot %s of %s: the guest is being restored from it", snapshotName, vmName).

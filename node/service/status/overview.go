@@ -61,11 +61,15 @@ func (s *Viewer) withHealth(ctx context.Context, g *guest.Guest, v api.VM) api.V
 	isSelfDestination := v.Owner != s.Node && !s.Self.InMaintenance()
 
 	v.StopTimeoutSeconds = g.Spec().StopTimeout().Seconds()
-	return health.Guest(v, health.Surroundings{
+	around := health.Surroundings{
 		HasDestination: isSelfDestination || slices.ContainsFunc(s.Peers.Reachable(), isDestination),
 		CanTakeOver:    v.Promote == nil && s.canTakeOver(ctx, g),
 		IsAtOtherSite:  v.PID == 0 && isAtOtherSite(g),
-	})
+	}
+	if attached := g.Spec().Attachments; len(attached) > 0 {
+		around.AttachedDisk = attached[0].Name
+	}
+	return health.Guest(v, around)
 }
 
 func isAtOtherSite(g *guest.Guest) bool {

@@ -58,8 +58,11 @@ func (i *ImageCache) RemoveImage(ctx context.Context, name string) error {
 }
 
 // UploadImage stores an uploaded file. It implements api.ImageCacheManager.
-func (i *ImageCache) UploadImage(ctx context.Context, name string, size int64, content io.Reader) (api.Image, error) {
-	entry, err := i.DownloadCache.Upload(ctx, name, size, content)
+func (i *ImageCache) UploadImage(ctx context.Context, upload api.ImageUpload, content io.Reader) (api.Image, error) {
+	entry, err := i.DownloadCache.Upload(ctx, disk.ImageUpload(upload), content)
+	if errors.Is(err, disk.ErrImageExists) {
+		return api.Image{}, api.Errorf(api.Conflict, "%v", err).WithField("file")
+	}
 	if errors.Is(err, disk.ErrInvalidRequest) {
 		return api.Image{}, api.Errorf(api.Usage, "%v", err)
 	}

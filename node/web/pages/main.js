@@ -1,13 +1,13 @@
 // Entry point: establishes the session and selects the view.
 import { html, render, useEffect, useState } from './lib/ui.js';
-import { actFor, call } from './lib/api.js';
+import { actFor, call, logOut } from './lib/api.js';
 import { usePair } from './lib/pair.js';
 import { useRoute } from './lib/route.js';
-import { endSession } from './lib/session.js';
+import { discardPage, endSession, whenPageOutlastsSession } from './lib/session.js';
 import { Boundary } from './parts/boundary.js';
 import { isEnrolled } from './parts/factor.js';
 import { Frame } from './parts/frame.js';
-import { Secrets } from './parts/secret.js';
+import { Secrets, waiting } from './parts/secret.js';
 import { sections } from './parts/sections.js';
 import { Access } from './views/access.js';
 import { Account } from './views/account.js';
@@ -25,6 +25,7 @@ import { Sites } from './views/sites.js';
 import { Timeline } from './views/timeline.js';
 import { Upgrade } from './views/upgrade.js';
 import { t } from './words.js';
+import { account } from './words/account.js';
 import { checks, upgrade } from './words/hosts.js';
 import { report } from './words/report.js';
 import { sites } from './words/sites.js';
@@ -71,25 +72,46 @@ function arrive() {
   return call('POST', '/session', { secret });
 }
 
+// The next user begins on the start page.
+async function leave() {
+  await logOut();
+  history.replaceState(null, '', '#/');
+  discardPage();
+}
+
 function Console() {
   const [who, setWho] = useState();
   const [failure, setFailure] = useState();
+  // A page whose session has ended stays only for a secret that is not stored yet. Its phase is then 'ended', and 'back' once the same user has logged in.
+  const [phase, setPhase] = useState();
+  const hasSecret = waiting.use().length > 0;
   const enter = person => {
-    if (person) actFor(person);
-    setWho(person);
+    if (!who) {
+      if (person) actFor(person);
+      setWho(person);
+    } else if (person?.name === who.name && person.role === who.role) {
+      setPhase('back');
+    } else {
+      discardPage();
+    }
   };
-  const enterByAddress = () => arrive().then(enter, error => { setFailure(error); setWho(null); });
-  useEffect(() => { enterByAddress(); }, []);
+  const enterByAddress = () => arrive().then(enter, error => { setFailure(error); setWho(was => was ?? null); });
+  useEffect(() => {
+    whenPageOutlastsSession(() => setPhase(was => was ?? 'ended'));
+    enterByAddress();
+  }, []);
   useEffect(() => {
     // A login link begins another session, so a page that has one is loaded anew.
-    const onLink = () => location.hash.startsWith('#link=') && (who ? endSession() : enterByAddress());
+    const onLink = () => location.hash.startsWith('#link=') && (!who || endSession()) && enterByAddress();
     addEventListener('hashchange', onLink);
     return () => removeEventListener('hashchange', onLink);
   }, [who]);
-  if (isEnrolled.use() || who === undefined) return null;
+  if (isEnrolled.use() || phase === 'back') return html`<${Secrets} />`;
+  if (phase) return hasSecret && html`<${Login} ...${{ enter, failure }} notice=${account.secretWaits(who.name)} />`;
+  if (who === undefined) return null;
   if (!who) return html`<${Login} ...${{ enter, failure }} />`;
-  return html`<${Inside} who=${who} leave=${() => call('DELETE', '/session').then(endSession)} />`;
+  return html`<${Inside} who=${who} leave=${leave} /><${Secrets} />`;
 }
 
 document.documentElement.lang = t.language;
-render(html`<${Console} /><${Secrets} />`, document.getElementById('console'));
+render(html`<${Console} />`, document.getElementById('console'));

@@ -10,57 +10,123 @@ const moduleOf = source => ({ url: `data:text/javascript,${encodeURIComponent(so
 registerHooks({
   resolve(specifier, context, next) {
     if (specifier.includes('/vendor/')) return moduleOf(library);
-    if (specifier.endsWith('/dialog.js')) return moduleOf('export const ask = form => { globalThis.openForm = form; };');
+    if (specifier.endsWith('/dialog.js')) return moduleOf('export const Dialog = null, ask = form => { globalThis.openForm = form; return globalThis.answer; };');
     return next(specifier, context);
   },
 });
-Object.assign(globalThis, { location: { hash: '' }, addEventListener() {} });
+Object.assign(globalThis, { location: { hash: '' }, addEventListener() {}, document: { documentElement: { style: {} } } });
+Object.defineProperty(globalThis, 'localStorage', { value: { getItem() {} } });
 
-const { jobs } = await import('../pages/lib/jobs.js');
+const { jobs, run } = await import('../pages/lib/jobs.js');
 const { allOthers, restore, schedule } = await import('../pages/parts/backups.js');
+const { logOut } = await import('../pages/parts/frame.js');
+const { editFirewall, removeDisk } = await import('../pages/parts/hardware.js');
+const { discard } = await import('../pages/parts/pending.js');
+const { act } = await import('../pages/parts/power.js');
+const { edit } = await import('../pages/parts/settings.js');
+const { removeTarget } = await import('../pages/views/backups.js');
+const { actionsFor, applyTo } = await import('../pages/views/guests.js');
+const { drainText } = await import('../pages/views/hosts.js');
 const { set } = await import('../pages/views/access.js');
 const { create } = await import('../pages/views/create.js');
 
-// serve answers each GET with list, and returns the paths of the other calls.
+// serve answers each GET with list, and returns the other calls.
 function serve(t, list) {
   const writes = [];
-  t.mock.method(globalThis, 'fetch', async (path, { method }) => {
-    if (method !== 'GET') writes.push(path);
+  t.mock.method(globalThis, 'fetch', async (path, { method, headers, body }) => {
+    if (method !== 'GET') writes.push({ path, headers, body: body && JSON.parse(body) });
     return Response.json(method === 'GET' ? list : {});
   });
   return writes;
 }
 
-test('a schedule is not saved over a newer one', async t => {
-  const plan = { vm: '', schedule: 'daily', keep: { last: 2 } };
-  const save = () => globalThis.openForm.work({ place: 'nas', vm: '', schedule: 'weekly', last: '2' });
-  schedule([{ name: 'nas', plans: [plan] }], [allOthers], false);
+// The result of a job is dismissed by a timer, for which the tests need not wait.
+test.beforeEach(t => t.mock.timers.enable({ apis: ['setTimeout'] }));
 
-  for (const plans of [[{ ...plan, keep: { last: 30 } }], [{ ...plan, no_memory: true }], []]) {
-    const writes = serve(t, [{ name: 'nas', plans }]);
-    await assert.rejects(save, /has changed/);
-    assert.deepEqual(writes, []);
+test('a form tells the agent what it was filled from', async t => {
+  const writes = serve(t, {});
+  const sent = async values => {
+    await globalThis.openForm.work(values);
+    return writes.at(-1);
+  };
+
+  schedule([{ name: 'nas', plans: [{ vm: '', schedule: 'daily', keep: { last: 2 } }] }], [allOthers], false);
+  assert.deepEqual((await sent({ place: 'nas', vm: '', schedule: 'weekly' })).body.if_unchanged, { schedule: 'daily', keep: { last: 2 } });
+
+  set(true, { name: 'anna', role: 'look', revision: 'r1' });
+  assert.equal((await sent({ role: 'operate' })).body.if_revision, 'r1');
+
+  removeTarget({ name: 'nas', url: 'dir:/a' });
+  assert.match((await sent({})).path, /if_url=dir%3A%2Fa$/);
+
+  const guest = { name: 'web', uuid: '1', hardware_revision: 'r2', pending: [] };
+  for (const open of [() => removeDisk(guest, { name: 'disk1' }), () => editFirewall(guest, guest), () => discard(guest)]) {
+    open();
+    assert.equal((await sent({})).headers['Vmctl-If-Hardware'], 'r2');
   }
+});
 
-  const writes = serve(t, [{ name: 'nas', plans: [plan], next_runs: { daily: ['2027-01-05T02:00:00Z'] } }]);
-  await save();
+test('a bulk action leaves a guest alone that has changed meanwhile', async t => {
+  const guests = ['same', 'renamed', 'stopped', 'removed'].map(name => ({ name, uuid: name, run: true }));
+  const writes = serve(t, { vms: [guests[0], { ...guests[1], name: 'db' }, { ...guests[2], run: false }] });
+  globalThis.answer = {};
+  t.after(() => delete globalThis.answer);
+
+  await applyTo(guests, actionsFor([]).find(action => action.command === 'vm kill'));
+  assert.deepEqual(writes.map(write => write.path), ['/v1/vms/same/kill']);
+  assert.match(jobs.get().at(-1).error.message, /3 of 4/);
+});
+
+test('a bulk migration has a line for each guest', async t => {
+  const guests = [{ name: 'web', uuid: '1', owner: 'a' }, { name: 'db', uuid: '2', owner: 'a' }];
+  t.mock.method(globalThis, 'fetch', async (_, { method }) =>
+    method === 'GET' ? Response.json({ vms: [guests[0], { ...guests[1], owner: 'b' }] }) : new Response('{"phase": "done", "to": "b"}\n'));
+  globalThis.answer = { to: 'b' };
+  t.after(() => delete globalThis.answer);
+
+  await applyTo(guests, actionsFor([]).find(action => action.command === 'migrate'));
+  assert.match(jobs.get().at(-1).lines.join(), /^web: Migrated to b.*,db: It is on b already/);
+});
+
+test('a double click starts a guest once', async t => {
+  const writes = serve(t, {}), guest = { name: 'web', uuid: '1' };
+  await Promise.all([act(guest, 'start'), act(guest, 'start')]);
   assert.equal(writes.length, 1);
 });
 
-test('a user who was removed or got another role meanwhile is not changed', async t => {
-  const anna = { name: 'anna', user: true, role: 'look' };
-  const save = () => globalThis.openForm.work({ secret: 'twelve letters', role: 'look' });
-  set(true, anna);
+test('dialogs have the cautions and refusals of the agent', () => {
+  act({ name: 'web', uuid: '1', cautions: { start: 'detach that first' } }, 'start');
+  assert.equal(globalThis.openForm.text, 'detach that first.');
+  assert.match(drainText([{ name: 'web', run: true, refusals: { migrate: 'no other host accepts guests' } }]), /web cannot migrate: no other host/);
+});
 
-  for (const accounts of [[], [{ ...anna, role: 'administer' }]]) {
-    const writes = serve(t, accounts);
-    await assert.rejects(save, /has changed/);
-    assert.deepEqual(writes, []);
-  }
+test('dialogs say what a choice deletes, and what cannot be restored', () => {
+  edit({ protection: { level: 'resume' } }, '', []);
+  assert.match(globalThis.openForm.text({ protection: 'none' }), /replica is deleted/);
+  assert.ok(!globalThis.openForm.text({ protection: 'restart' }));
 
-  const writes = serve(t, [anna]);
-  await save();
-  assert.equal(writes.length, 1);
+  restore('web', { time: '2027-01-04T02:00:00Z' }, { name: 'web', run: true, refusals: { restore: 'its host does not answer' } });
+  assert.match(globalThis.openForm.text({}), /A new guest/);
+});
+
+test('a refusal stands at the one of several settings that causes it', async t => {
+  t.mock.method(globalThis, 'fetch', async (_, { body }) =>
+    body?.includes('lots') ? Response.json({ error: { code: 'usage', message: 'bad' } }, { status: 400 }) : Response.json({}));
+  edit({ uuid: '1' }, '', [{ flag: 'cpus', path: 'cpus' }, { flag: 'memory', path: 'memory' }]);
+  await assert.rejects(globalThis.openForm.work({ cpus: '2', memory: 'lots' }), { field: 'memory' });
+});
+
+test('a logout asks before it ends an upload', async t => {
+  const upload = Promise.withResolvers(), leave = t.mock.fn(async () => {});
+  const job = run({ title: 'Upload to a' }, () => upload.promise);
+  await logOut(leave);
+  assert.match(globalThis.openForm.text, /Upload to a/);
+  assert.equal(leave.mock.callCount(), 0);
+
+  upload.resolve();
+  await job;
+  await logOut(leave);
+  assert.equal(leave.mock.callCount(), 1);
 });
 
 test('the job shows a failed creation if the form is gone', async t => {

@@ -32,7 +32,7 @@ test('a dialog says when it forces a guest off', () => {
   const windows = { stop_timeout_seconds: 600 };
   assert.match(warningOf('stop', [windows]), /stop timeout is 10 min;/);
   assert.match(warningOf('reboot', [windows, linux]), /stop timeout is 60 s to 10 min;/);
-  assert.equal(warningOf('start', [linux]), undefined);
+  assert.equal(warningOf('start', [linux]), '');
 });
 
 const at = second => new Date(1000 * second).toISOString();

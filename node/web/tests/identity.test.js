@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import test from 'node:test';
 
 import { isFailure, rehearsalOf } from '../pages/lib/failover-card.js';
-import { isEventOf, snapshotTrees } from '../pages/lib/identity.js';
+import { isEventOf, loadOf, snapshotTrees } from '../pages/lib/identity.js';
 
 const at = seconds => new Date(seconds * 1000).toISOString();
 
@@ -12,6 +12,13 @@ test('events follow a guest, and not its name', () => {
   assert.ok(!isEventOf(guest, { vm: 'shop', at: 200e3, detail: { uuid: 'old' } }));
   assert.ok(isEventOf(guest, { vm: 'shop', at: 200e3 }));
   assert.ok(!isEventOf(guest, { vm: 'shop', at: 50e3 }));
+});
+
+test('load follows a guest, and not its name', () => {
+  const guest = { uuid: 'new', name: 'shop', created: at(100) };
+  assert.equal(loadOf(guest, { time: at(200), guests: [{ vm: 'shop', uuid: 'old', cpu: 1 }, { vm: 'web', uuid: 'new', cpu: 2 }] }).cpu, 2);
+  assert.equal(loadOf(guest, { time: at(200), guests: [{ vm: 'shop', cpu: 3 }] }).cpu, 3);
+  assert.equal(loadOf(guest, { time: at(50), guests: [{ vm: 'shop', cpu: 3 }] }), undefined);
 });
 
 test('snapshots of one name form a tree', () => {

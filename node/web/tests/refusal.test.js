@@ -15,6 +15,13 @@ test('advice names the fields of the form, and commands stay as they are', () =>
   assert.equal(hint, 'Use “New name”, “Only the disks” or --other. Or run `vmctl x --as y`.');
 });
 
+test('a refusal names no spec, line or key', () => {
+  const shown = message => fitRefusal({ message }, fields).message;
+  assert.equal(shown('bad spec of "web": line 1: io_read: size "fast": unknown unit'), 'size "fast": unknown unit');
+  assert.equal(shown('bad spec of "web": nic 0: mac "x" is none'), 'mac "x" is none');
+  assert.equal(shown('do not fit: nic 0 has type user'), 'do not fit: nic 0 has type user');
+});
+
 test('a refusal stands at the field that the agent names, or else at the only changed one', () => {
   const fieldOf = refusal => fitRefusal({ message: '', ...refusal }, fields).field;
   assert.equal(fieldOf({ code: 'usage', field: 'size' }), 'size');

@@ -7,18 +7,33 @@ let user; // the header for actFor, once somebody is logged in
 // actFor names the user for whom the page is drawn. The console then refuses its calls under another user's cookie.
 export function actFor({ name, role }) { user = { 'Vmctl-User': String(new URLSearchParams({ name, role })) }; }
 
+let logout; // pending from the start of a logout until that has failed, because the agent would log each later call as an intruder's
+
+export async function logOut() {
+  const sent = request('DELETE', '/session'), failed = Promise.withResolvers();
+  logout = failed.promise;
+  await sent.catch(error => {
+    logout = undefined;
+    failed.resolve();
+    throw error;
+  });
+}
+
 const failure = said => Object.assign(new Error(said.message), said);
 
 export const ofGuest = (name, ...more) => '/v1/vms/' + [name, ...more].map(encodeURIComponent).join('/');
 
-const headersFor = ({ node, detach, name } = {}) => ({
+const headersFor = ({ node, detach, name, hardware } = {}) => ({
   ...user, ...node && { 'Vmctl-Node': node }, ...detach && { 'Vmctl-Detach': 'true' }, ...name && { 'Vmctl-Call': name },
+  ...hardware && { 'Vmctl-If-Hardware': hardware },
 });
 
 // request sends a call. routing may name the node that serves it, and detach it from this page.
-// A call that routing gives a name is detached too, and can be cancelled by that name.
+// A call that routing gives a name is detached too, and can be cancelled by that name. With hardware, the agent refuses
+// the call if the guest no longer has that hardware_revision.
 export async function request(method, path, body, signal, routing) {
   let answer;
+  if (logout) await logout;
   try {
     answer = await fetch(path, { method, signal, headers: headersFor(routing), body: body === undefined ? body : JSON.stringify(body) });
   } catch (error) {
@@ -31,6 +46,9 @@ export async function request(method, path, body, signal, routing) {
 }
 
 export const call = async (...what) => (await request(...what)).json();
+
+// ifUnchanged is the routing of a call that depends on the guest's disks, NICs, rules, CDs or devices as they were read.
+export const ifUnchanged = guest => ({ hardware: guest.hardware_revision });
 
 // stream passes each line of a newline-delimited JSON response to each, and returns the last line.
 export async function stream(method, path, body, signal, each, routing) {
@@ -48,10 +66,10 @@ export async function stream(method, path, body, signal, each, routing) {
   return last;
 }
 
-// upload stores a file on a node, by default as an image. It uses XMLHttpRequest, because fetch reports no progress.
-export const upload = (file, node, signal, onSent, path = '/v1/images/upload') => new Promise((done, fail) => {
+// upload stores a file on a node. It uses XMLHttpRequest, because fetch reports no progress.
+export const upload = (file, node, signal, onSent, path, query = {}) => new Promise((done, fail) => {
   const sender = Object.assign(new XMLHttpRequest(), { responseType: 'json' });
-  sender.open('PUT', `${path}?name=${encodeURIComponent(file.name)}`);
+  sender.open('PUT', `${path}?${new URLSearchParams({ name: file.name, ...query })}`);
   Object.entries(headersFor({ node })).forEach(header => sender.setRequestHeader(...header));
   sender.upload.onprogress = ({ loaded }) => onSent(loaded);
   sender.onloadend = () => sender.status === 200 ? done(sender.response)

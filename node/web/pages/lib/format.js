@@ -24,6 +24,8 @@ const written = (time, options) => new Date(time).toLocaleString(t.language, { h
 export const clock = time => written(time, { timeStyle: 'medium' });
 export const day = time => written(time, { weekday: 'long', day: 'numeric', month: 'long' });
 export const moment = time => written(time, { dateStyle: 'medium', timeStyle: 'short' });
+// zonedMoment is for a time that follows from a schedule, which the hosts read in their own zone.
+export const zonedMoment = time => written(time, { day: 'numeric', month: 'short', year: 'numeric', hour: '2-digit', minute: '2-digit', timeZoneName: 'short' });
 export const exactMoment = time => written(time, { dateStyle: 'medium', timeStyle: 'medium' });
 export const weekTime = time => written(time, { weekday: 'short', hour: '2-digit', minute: '2-digit' });
 export const sentence = text => text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? '' : '.');

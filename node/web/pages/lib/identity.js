@@ -1,4 +1,4 @@
-// Relates events and snapshots by their IDs, because a name can change, pass to another, or occur twice.
+// Relates events, load and snapshots by their IDs, because a name can change, pass to another, or occur twice.
 
 /**
  * isEventOf goes by the name only for an event without a UUID.
@@ -9,6 +9,15 @@ export function isEventOf(guest, event) {
   if (event.detail?.uuid) return event.detail.uuid === guest.uuid;
   return event.vm === guest.name && (!guest.created || event.at >= Date.parse(guest.created));
 }
+
+/**
+ * loadOf returns a guest's part of a point of the load history.
+ * @template {{ vm: string, uuid?: string }} Load
+ * @param {{ uuid: string, name: string, created?: string }} guest
+ * @param {{ time: string, guests?: Load[] }} point
+ */
+export const loadOf = (guest, { time, guests }) =>
+  guests?.find(({ vm, uuid = '' }) => isEventOf(guest, { vm, at: Date.parse(time), detail: { uuid } }));
 
 /**
  * @typedef {{ id: string, parent_id?: string, time: string, current?: boolean }} Snapshot

@@ -13,7 +13,8 @@ export const changes = shared(0);
 const shownFor = 6000;
 
 // The agent cancels an operation when its client disconnects, unless it is detached, so warn before the page closes.
-askBeforeLeaving(() => jobs.get().some(job => !job.over && !job.detached));
+export const endingWithPage = () => jobs.get().filter(job => !job.over && !job.detached);
+askBeforeLeaving(() => endingWithPage().length > 0);
 
 export const dismiss = id => jobs.set(jobs.get().filter(job => job.id !== id));
 
@@ -63,8 +64,8 @@ export const phaseOf = message => message?.phase ?? message?.state;
 
 // carryOut calls an endpoint that streams its phases, and returns the final message. It throws if the
 // stream ends before the phase "done".
-export async function carryOut(path, options, signal, each, node) {
-  const last = await namedCall(signal, node, routing => stream('POST', path, options, undefined, each, routing));
+export async function carryOut(path, options, signal, each, routing = {}) {
+  const last = await namedCall(signal, routing.node, named => stream('POST', path, options, undefined, each, { ...routing, ...named }));
   if (phaseOf(last) !== 'done') throw new Error(t.brokenOff);
   return last;
 }

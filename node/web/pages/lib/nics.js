@@ -7,6 +7,12 @@
 export const rulesOf = text => text?.split(/\s+/).filter(Boolean) ?? [];
 
 /**
+ * onlyOne returns the bridge that a form may fill in. Among several, a guess could put a guest on the hosts' own network.
+ * @param {string[]} [bridges]
+ */
+export const onlyOne = bridges => bridges?.length === 1 ? bridges[0] : '';
+
+/**
  * optionsOf returns every option that a form can set for its kind of NIC.
  * @param {Values} values
  * @returns {NIC}

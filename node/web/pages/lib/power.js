@@ -18,11 +18,18 @@ const buttons = [
 export const powerVerbs = guest => buttons.filter(({ verb }) => guest.actions?.includes(verb));
 
 /**
- * warningOf returns the text of the dialog, or nothing for a verb that needs none.
+ * warningOf returns the text of the dialog, which is empty for a verb that needs none.
+ * @param {string} verb
+ * @param {(Guest & { cautions?: Record<string, string> })[]} guests
+ */
+export const warningOf = (verb, guests) =>
+  [effectOf(verb, guests), ...guests.map(guest => guest.cautions?.[verb]).map(text => text && `${text}.`)].filter(Boolean).join(' ');
+
+/**
  * @param {string} verb
  * @param {Guest[]} guests
  */
-export function warningOf(verb, guests) {
+function effectOf(verb, guests) {
   /** @type {Record<string, string | undefined>} */
   const warnings = t.actWarnings;
   if (verb !== 'stop' && verb !== 'reboot') return warnings[verb];

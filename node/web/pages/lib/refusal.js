@@ -7,6 +7,9 @@
 
 const flagWithValue = /(?<![\w-])--([a-z][a-z-]*)(?: [A-Z][A-Z-]+\b)?/g;
 
+// A form has neither a spec nor lines, and its field stands in for the key.
+const placeInSpec = /^bad spec(?: of "(?:[^"\\]|\\.)*")?:\s+|\b(?:line|nic|disk) \d+: (?:[a-z]+_[a-z_]+: )?/g;
+
 /**
  * inFormWords replaces the flags that the form has with their labels. Commands, which stand between backticks, stay.
  * @param {string} text
@@ -39,7 +42,7 @@ function fieldAtFault({ field, code }, fields) {
  * @returns {Refusal} Its field is set only if the form can show the refusal there.
  */
 export const fitRefusal = (refusal, fields) => ({
-  message: inFormWords(refusal.message, fields),
+  message: inFormWords(refusal.message.replace(placeInSpec, ''), fields),
   hint: refusal.hint && inFormWords(refusal.hint, fields),
   field: fieldAtFault(refusal, fields),
 });

@@ -1,5 +1,5 @@
 // Says what a response reports, as the command line does. A test in package web fails for a field that is left out.
-import { bytes, moment, seconds } from './format.js';
+import { bytes, moment, seconds, zonedMoment } from './format.js';
 import { t } from '../words.js';
 import { results, stored, targets } from '../words/results.js';
 
@@ -63,6 +63,9 @@ export const snapshotOutcome = ({ result }) => ({
   text: sentences([storedText(results.snapshot(result.name), result), result.pause_ms > 0 && results.paused(seconds(result.pause_ms / 1000))]),
 });
 
+/** @param {{ to: string, downtime_seconds?: number, warnings?: string[] }} last */
+export const migrationOutcome = ({ to, downtime_seconds: downtime, warnings }) => ({ text: t.moved(to, downtime && seconds(downtime)), warnings });
+
 /** @param {{ trial: { made: string, seconds: number, failed?: string } }} last */
 export const trialOutcome = ({ trial }) => ({ text: results.works(moment(trial.made), seconds(trial.seconds)), failure: trial.failed, stays: true });
 
@@ -90,7 +93,7 @@ export function restoreOutcome({ resumed, kept }, guest) {
 
 /** @param {{ next_runs?: string[], was_off?: boolean }} plan */
 export const planOutcome = plan => ({
-  text: sentences([plan.next_runs?.length && results.nextRuns(plan.next_runs.map(moment)), plan.was_off && results.wasOff]),
+  text: sentences([plan.next_runs?.length && results.nextRuns(plan.next_runs.map(zonedMoment)), plan.was_off && results.wasOff]),
   warnings: warningsOf(/** @type {object} */ (plan)),
   stays: Boolean(plan.next_runs),
 });
@@ -118,7 +121,9 @@ export function maintenanceOutcome(report, wantedOn) {
       ...Object.entries(report.moved_states ?? {}).map(([name, state]) => results.notRunning(name, state)),
       ...(report.stopped ?? []).map(({ vm, reason }) => results.staysStopped(vm, reason)),
     ],
-    failure: sentences([wantedOn && !report.on && results.turnedOff(report.node), ...stay]) || undefined,
+    failure: sentences([
+      wantedOn && !report.on && results.turnedOff(report.node), report.on && stay.length > 0 && results.staysInMaintenance(report.node), ...stay,
+    ]) || undefined,
     stays: Boolean(report.away?.length),
   };
 }

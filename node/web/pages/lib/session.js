@@ -3,18 +3,38 @@
 let holds = 0;
 let hasEnded = false;
 let isLeaving = false;
+let onHeldEnd = () => {};
 
-export function endSession() {
-  hasEnded = true;
-  if (holds > 0 || isLeaving) return;
+export function discardPage() {
+  if (isLeaving) return;
 
   isLeaving = true;
   document.body.replaceChildren();
   location.reload();
 }
 
+/** endSession reports whether the page stays for now; see outlastSession. */
+export function endSession() {
+  hasEnded = true;
+  if (holds === 0) {
+    discardPage();
+    return false;
+  }
+
+  onHeldEnd();
+  return true;
+}
+
 /**
- * outlastSession keeps the page until work is done. It is for a change that ends the user's own session, and has a result to show.
+ * whenPageOutlastsSession names the function that must then hide what the session has shown.
+ * @param {() => void} hide
+ */
+export function whenPageOutlastsSession(hide) {
+  onHeldEnd = hide;
+}
+
+/**
+ * outlastSession keeps the page until work is done. It is for a result that cannot be fetched again.
  * @param {() => Promise<unknown>} work
  */
 export async function outlastSession(work) {

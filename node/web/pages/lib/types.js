@@ -15,6 +15,7 @@
  * @property {string} owner
  * @property {{ level: string }} protection
  * @property {string[]} [addresses]
+ * @property {Record<string, string>} [refusals]
  * @property {{ time?: string, age_seconds: number }} [backup]
  * @property {{ progress: number }} [filling]
  * @property {DivergedDisks[]} [kept]

@@ -5,7 +5,7 @@ import { commandLine } from '../lib/command.js';
 import { Field } from './bits.js';
 import { choices, operate } from './operate.js';
 import { t } from '../words.js';
-import { stored } from '../words/results.js';
+import { stored, targets } from '../words/results.js';
 
 /**
  * @import { Guest } from '../lib/types.js'
@@ -29,9 +29,10 @@ function attach(label, source, guests) {
     verb: stored.attach,
     fields: html`<div class="fields">
       <${Field} label=${t.disk} name="disk" options=${choices(disksOf(source))} />
-      <${Field} label=${stored.attachTo} name="guest" options=${names} defaultValue=${source.uuid} />
+      <${Field} label=${stored.attachTo} name="guest" required defaultValue=${source.uuid}
+        options=${source.uuid in names ? names : { '': targets.choose, ...names }} />
     </div>`,
-    command: ({ guest, disk }) => commandLine('vm disk add', [names[guest]], { from: `${source.id}:${disk}` }),
+    command: ({ guest, disk }) => commandLine('vm disk add', [names[guest] ?? 'NAME'], { from: `${source.id}:${disk}` }),
     work: ({ guest, disk }) => call('POST', ofGuest(guest, 'attachments'), { from: `${source.id}:${disk}` }),
   });
 }
@@ -40,5 +41,7 @@ function attach(label, source, guests) {
  * attachAction returns a button for Item, or false if there is nothing to attach or no guest to take it.
  * @type {(label: string, source: Source, guests: Guest[]) => [string, () => unknown] | false}
  */
-export const attachAction = (label, source, guests) =>
-  disksOf(source).length > 0 && guests.length > 0 && [stored.attach, () => attach(label, source, guests)];
+export const attachAction = (label, source, guests) => {
+  const reachable = guests.filter(guest => guest.state !== 'unknown');
+  return disksOf(source).length > 0 && reachable.length > 0 && [stored.attach, () => attach(label, source, reachable)];
+};

@@ -3,12 +3,12 @@ import { html, useState } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { commandLine, withoutEmpty } from '../lib/command.js';
 import { useBackupNews } from '../lib/events.js';
-import { bytes, moment, seconds } from '../lib/format.js';
+import { bytes, moment, seconds, zonedMoment } from '../lib/format.js';
 import { backupOutcome, contentsOf, planOutcome, restoreEffect, restoreOutcome, trialOutcome, verification } from '../lib/results.js';
 import { to } from '../lib/route.js';
 import { attachAction } from './attach.js';
 import { Badge, Check, Field } from './bits.js';
-import { Card, choices, currentGuests, detached, Item, operate, useList } from './operate.js';
+import { Card, choices, currentGuests, detached, explainRefusal, Item, operate, useList } from './operate.js';
 import { t } from '../words.js';
 import { instant as instantWords } from '../words/guest.js';
 import { stored, targets as targetWords } from '../words/results.js';
@@ -17,10 +17,12 @@ export const ofTarget = (name, ...more) => ['/v1/backup/places', encodeURICompon
 const ofBackups = (uuid, action) => `/v1/backup/backups/${encodeURIComponent(uuid)}/${encodeURIComponent(action)}`;
 
 // TargetField fetches the names if the page lacked them. While a target that hangs delays that, the user can type one.
+// Like the command line, it does not choose among several.
 function TargetField({ names: known, chosen }) {
   const fetched = useList(!known && '/v1/backup/backups', 0).value?.places, names = known ?? fetched;
+  const options = names && { ...names.length > 1 && !names.includes(chosen) && { '': targetWords.choose }, ...choices(names) };
   return html`<${Field} label=${t.target} name="place" data-flag="to" defaultValue=${chosen ?? ''}
-    ...${names ? { options: choices(names), required: true } : { hint: t.targetHint }} />`;
+    ...${options ? { options, required: true } : { hint: t.targetHint }} />`;
 }
 
 const captureFields = plan => html`<${Check} label=${t.withMemory} name="memory" defaultChecked=${!plan?.no_memory} />
@@ -30,7 +32,7 @@ const quiesceChoice = (isTicked, plan) => (isTicked && plan?.quiesce === undefin
 const captureOptions = ({ memory, quiesce }, plan) => ({ no_memory: !memory, quiesce: quiesceChoice(quiesce, plan) });
 const captureFlags = ({ place, memory, quiesce }) => ({ to: place, 'no-memory': !memory, 'quiesce=false': !quiesce });
 
-export const backUp = (guest, targetNames) => operate({
+export const backUp = (guest, targetNames) => guest.refusals?.capture ? explainRefusal(guest, 'capture', t.backUp) : operate({
   title: t.backUpNamed(guest.name), verb: t.backUp,
   fields: html`<${TargetField} names=${targetNames} chosen=${guest.backup?.place} /><${Field} label=${t.description} name="description" />${captureFields()}`,
   command: values => commandLine('backup run', [guest.name], { ...captureFlags(values), description: values.description }),
@@ -45,14 +47,8 @@ function planInForce(targets, { place, vm }) {
   return plans.find(one => one.vm === vm) ?? plans.find(one => !one.vm);
 }
 
-const settingsOf = plan => JSON.stringify(plan && [plan.vm, plan.schedule, plan.keep, plan.no_memory, plan.quiesce]);
-
-// expectSamePlan refuses a form that was filled from an outdated plan, whose retention could delete backups.
-async function expectSamePlan(targets, values, isNew) {
-  const now = planInForce(await call('GET', '/v1/backup/places'), values);
-  if (isNew && now?.vm === values.vm) return; // the agent refuses a second plan, and says why
-  if (settingsOf(now) !== settingsOf(planInForce(targets, values))) throw new Error(t.changedMeanwhile(targetWords.theSchedule));
-}
+// The agent refuses a form that was filled from an outdated plan, whose retention could delete backups.
+const settingsOf = plan => ({ schedule: plan?.schedule, keep: plan?.keep, no_memory: plan?.no_memory, quiesce: plan?.quiesce });
 
 // The API replaces a plan whole, so the fields that the user has not touched follow the plan of the chosen guest.
 function ScheduleFields({ targets, guestNames }) {
@@ -60,10 +56,10 @@ function ScheduleFields({ targets, guestNames }) {
   const choose = ({ target: { form } }) => setChosen({ place: form.elements.place.value, vm: form.elements.vm.value });
   const plan = planInForce(targets, chosen) ?? { schedule: 'daily', keep: {} };
   return html`<div class="fields" onInput=${choose}>
-      <${TargetField} names=${targets.map(target => target.name)} />
+      <${TargetField} names=${targets.map(target => target.name)} chosen=${targets[0].name} />
       <${Field} label=${t.guest} name="vm" options=${Object.fromEntries(guestNames.map(name => [name, name || t.allOthers]))} />
     </div>
-    <${Field} label=${t.schedule} hint=${t.scheduleHint} name="schedule" defaultValue=${plan.schedule} required />
+    <${Field} label=${t.schedule} hint=${`${t.scheduleHint}. ${targetWords.zoneHint}`} name="schedule" defaultValue=${plan.schedule} required />
     <div class="fields three">${periods.map(period => html`
       <${Field} label=${t.keep[period]} name=${period} type="number" min="-1" defaultValue=${plan.keep[period] ?? ''} />`)}</div>
     <small>${targetWords.keepHint}</small>
@@ -88,10 +84,10 @@ export function schedule(targets, guests, isNew) {
       ...captureFlags(values), schedule: values.schedule, ...keep(values, 'keep-'), ...cleared(values),
     }),
     work: async values => {
-      await expectSamePlan(targets, values, isNew);
+      const before = planInForce(targets, values);
       return planOutcome(await call('PUT', ofTarget(values.place, 'plan'), {
         vm: guests.find(guest => guest.name === values.vm).uuid, schedule: values.schedule, keep: keep(values, ''), if_absent: isNew,
-        ...captureOptions(values, planInForce(targets, values)),
+        if_unchanged: settingsOf(before), ...captureOptions(values, before),
       }));
     },
   });
@@ -103,16 +99,16 @@ const nameOfPlan = (target, plan) => t.toTarget(plan.removed_vm ? targetWords.of
 
 // The plan of a removed guest has its UUID.
 const unschedule = (target, plan, guest) => operate({
-  title: t.removeSchedule, text: nameOfPlan(target, plan), verb: t.remove, danger: true,
+  title: t.removeSchedule, text: `${nameOfPlan(target, plan)}: ${plan.schedule}`, verb: t.remove, danger: true,
   command: () => commandLine('backup run', plan.vm ? [plan.vm] : [], { to: target.name, schedule: 'off' }),
-  work: async () => planOutcome(await call('PUT', ofTarget(target.name, 'plan'), { vm: guest?.uuid ?? plan.vm, off: true })),
+  work: async () => planOutcome(await call('PUT', ofTarget(target.name, 'plan'), { vm: guest?.uuid ?? plan.vm, off: true, if_unchanged: settingsOf(plan) })),
 });
 
 function Plan({ target, plan, guest }) {
   const next = guest && target.next_runs?.[plan.schedule]?.[0];
   return html`<${Item} name=${nameOfPlan(target, plan)}
     details=${[
-      [plan.schedule, next && targetWords.nextRun(moment(next))],
+      [plan.schedule, next && targetWords.nextRun(zonedMoment(next))],
       [...periods.map(period => plan.keep[period] && `${t.keep[period]}: ${plan.keep[period]}`), plan.no_memory && t.disksOnly,
         plan.quiesce === false && targetWords.notQuiesced],
     ]}
@@ -135,17 +131,19 @@ export function Schedules({ targets, guests }) {
 
 // restore reverts a guest, or recreates it if it is absent.
 export function restore(name, { uuid, id, place, time, memory }, guest) {
-  const exists = Boolean(guest);
+  const exists = Boolean(guest), refusal = guest?.refusals?.restore;
   const optionsOf = ({ keep, boot, start, instant, loss }) => ({
     discard_current: exists && !keep, no_memory: Boolean(boot), start: Boolean(start), instant: Boolean(instant), accept_loss: Boolean(loss),
   });
   operate({
     title: t.restoreNamed(name), verb: t.restore, danger: exists, guest, forcible: true,
     text: ({ as, boot, start }) => {
-      if (as) return stored.asNewGuest(moment(time));
-      return exists ? `${t.restoreBackupText(moment(time))} ${restoreEffect(guest, memory && !boot, start)}` : t.recreateText(moment(time));
+      if (as || refusal) return stored.asNewGuest(moment(time));
+      if (!exists) return t.recreateText(moment(time));
+      return `${t.restoreBackupText(moment(time))} ${stored.revertsHardware} ${restoreEffect(guest, memory && !boot, start)}`;
     },
-    fields: html`<${Field} label=${t.restoreAs} hint=${t.restoreAsHint} name="as" />
+    fields: html`<${Field} label=${t.restoreAs} name="as" required=${Boolean(refusal)}
+        hint=${refusal ? stored.onlyAsNew(name, refusal) : t.restoreAsHint} />
       ${exists && html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />`}
       ${memory && html`<${Check} label=${t.bootInstead} name="boot" data-flag="no-memory" />`}
       <${Check} label=${t.startAfter} name="start" />
@@ -224,7 +222,7 @@ export function BackupList({ backups, guest, guests, may }) {
 // Every poll lists a repository, which costs S3 requests, so backups are polled rarely, and when an event tells of a change.
 const pollEvery = 300000;
 
-// useBackups returns the list of backups and, for an admin, the targets. Every role learns the targets' names.
+// useBackups returns the list of backups and, for an admin, the targets. Every role learns the names of those that take backups.
 export function useBackups(pair, may, query = '') {
   const news = useBackupNews(pair);
   const backups = useList(`/v1/backup/backups${query}`, pollEvery, undefined, news);
@@ -232,15 +230,15 @@ export function useBackups(pair, may, query = '') {
   const hasNoTarget = targets.value ? targets.value.length === 0 : backups.error?.code === 'not_found';
   return {
     list: backups.error ? undefined : backups.value, listError: !hasNoTarget && backups.error, targets: targets.value, targetsError: targets.error, hasNoTarget,
-    targetNames: targets.value?.filter(target => !target.read_only).map(target => target.name) ?? backups.value?.places,
+    targetNames: backups.value?.places, mayBackUp: may('operate') && !hasNoTarget && (!backups.value || Boolean(backups.value.places)),
   };
 }
 
 export function GuestBackups({ guest, pair, may }) {
-  const { list, listError, targets, targetNames, hasNoTarget } = useBackups(pair, may, `?vm=${guest.uuid}`);
+  const { list, listError, targets, targetNames, hasNoTarget, mayBackUp } = useBackups(pair, may, `?vm=${guest.uuid}`);
   return html`<${Card} title=${t.backups} error=${listError}
     empty=${hasNoTarget && (may('administer') ? html`<a href=${to('backups')}>${t.addTarget}</a>` : t.askForTarget)}
-    actions=${[may('operate') && !hasNoTarget && [t.backUp, () => backUp(guest, targetNames)]]}>
+    actions=${[mayBackUp && [t.backUp, () => backUp(guest, targetNames)]]}>
       <div class="row"><${Freshness} guest=${guest} /></div>
       ${guest.backup?.waiting && html`<p class="quiet">${t.waitingFor(guest.backup.waiting.join(', '))}</p>`}
       <${ListWarnings} list=${list} />

@@ -44,6 +44,11 @@ function Question({ asked }) {
     if (question.get() === asked) question.set(null);
     asked.answer(values);
   };
+  useLayoutEffect(() => {
+    const cancel = () => end(null); // a dialog over another page would seem to be about that
+    addEventListener('hashchange', cancel);
+    return () => removeEventListener('hashchange', cancel);
+  }, []);
   const submit = values => {
     if (!asked.attempt) return end(values);
     setAttempt({ busy: true });

@@ -17,7 +17,7 @@ import { diverged } from '../words/guest.js';
 const exportDisks = (guest, { node, epoch }) => operate({
   title: diverged.exportTitle,
   verb: diverged.export,
-  fields: html`<${Field} label=${diverged.directory(node)} name="directory" required />`,
+  fields: html`<${Field} label=${diverged.directory(node)} hint=${diverged.directoryHint} name="directory" required />`,
   command: ({ directory }) => commandLine('vm diverged', [guest.name], { export: epoch, to: directory || 'DIRECTORY', node }),
   work: async ({ directory }, tell) => {
     /** @param {{ done_bytes: number, total_bytes: number }} now */

@@ -1,7 +1,7 @@
 // The rehearsal of one guest's failover.
 import { html } from '../lib/ui.js';
 import { commandLine } from '../lib/command.js';
-import { seconds } from '../lib/format.js';
+import { seconds, sentence } from '../lib/format.js';
 import { carryOut } from '../lib/jobs.js';
 import { isProtected } from '../lib/pair.js';
 import { Check } from './bits.js';
@@ -43,4 +43,6 @@ const runDrill = guest => operate({
 
 /** @param {{ guest: Guest, may: May }} props */
 export const Drill = ({ guest, may }) => may('administer') && isProtected(guest) && guest.state === 'running' && html`
-  <${Card} title=${drill.title} actions=${[[drill.verb, () => runDrill(guest)]]}><p class="quiet">${drill.intro}</p><//>`;
+  <${Card} title=${drill.title} actions=${[!guest.refusals?.migrate && [drill.verb, () => runDrill(guest)]]}>
+    <p class="quiet">${drill.intro} ${guest.refusals?.migrate && sentence(guest.refusals.migrate)}</p>
+  <//>`;

@@ -1,6 +1,6 @@
 // A guest's protection, hardware and CD drives.
 import { html } from '../lib/ui.js';
-import { call, ofGuest } from '../lib/api.js';
+import { call, ifUnchanged, ofGuest } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
 import { seconds, sizeAndUse } from '../lib/format.js';
 import { partnerOf } from '../lib/guests.js';
@@ -22,9 +22,9 @@ function poolsOf(guest, name) {
 
 // PATCH replaces the whole list of drives, so setDrive fetches the current list first.
 async function setDrive(guest, number, drive) {
-  const { spec } = await call('GET', ofGuest(guest.uuid));
+  const now = await call('GET', ofGuest(guest.uuid)), { spec } = now;
   if (!spec.cdroms?.[number]) throw new Error(t.changedMeanwhile(guest.name));
-  return call('PATCH', ofGuest(guest.uuid), { cdroms: spec.cdroms.with(number, drive) });
+  return call('PATCH', ofGuest(guest.uuid), { cdroms: spec.cdroms.with(number, drive) }, undefined, ifUnchanged(now));
 }
 
 const insert = (guest, number) => operate({

@@ -1,10 +1,10 @@
 // The layout around every view: navigation, overall status, and a banner when the node is unreachable.
 import { html, useEffect, useLayoutEffect, useRef } from '../lib/ui.js';
 import { clock } from '../lib/format.js';
-import { run } from '../lib/jobs.js';
+import { endingWithPage, run } from '../lib/jobs.js';
 import { verdictOf } from '../lib/pair.js';
 import { to } from '../lib/route.js';
-import { Dialog } from './dialog.js';
+import { ask, Dialog } from './dialog.js';
 import { Icon } from './icon.js';
 import { Jobs } from './jobs.js';
 import { showShortcuts, useShortcuts } from './shortcuts.js';
@@ -30,6 +30,12 @@ function Silence({ pair: { self, hosts = [], at } }) {
   </div>`;
 }
 
+export async function logOut(leave) {
+  const titles = endingWithPage().map(job => job.title);
+  if (titles.length > 0 && !await ask({ title: t.logOut, text: `${t.logOutEnds} ${titles.join(', ')}`, verb: t.logOut, danger: true })) return;
+  await leave().catch(error => run({ title: t.logOut }, () => Promise.reject(error)));
+}
+
 export function Frame({ who, leave, pair, page, name, may, children }) {
   const verdict = verdictOf(pair), main = useRef(), cluster = pair.status?.cluster?.name ?? pair.self;
   const places = [
@@ -52,7 +58,7 @@ export function Frame({ who, leave, pair, page, name, may, children }) {
       <button class="plain wide-only" aria-label=${t.shortcuts} title=${t.shortcuts} onClick=${showShortcuts}><${Icon} name="keys" /></button>
       <button class="plain" aria-label=${t.lightOrDark} title=${t.lightOrDark} onClick=${turnLight}><${Icon} name="moon" /></button>
       <button class="plain" aria-label=${t.logOut} title=${t.logOut}
-        onClick=${() => leave().catch(error => run({ title: t.logOut }, () => Promise.reject(error)))}><${Icon} name="leave" /></button>
+        onClick=${() => logOut(leave)}><${Icon} name="leave" /></button>
     </header>
     <main ref=${main} tabindex="-1" class=${pair.error ? 'stale' : ''}>
       ${pair.error && html`<${Silence} pair=${pair} />`}

@@ -1,16 +1,21 @@
 // A guest's disks, NICs and host devices, with their forms.
 import { html } from '../lib/ui.js';
-import { call, ofGuest } from '../lib/api.js';
+import { call, ifUnchanged, ofGuest } from '../lib/api.js';
 import { commandLine, optionList, withoutEmpty } from '../lib/command.js';
 import { sizeAndUse } from '../lib/format.js';
-import { changedOptions, formOf, optionText, rulesOf, withOptions } from '../lib/nics.js';
+import { changedOptions, formOf, onlyOne, optionText, rulesOf, withOptions } from '../lib/nics.js';
 import { Badge, Check, Field, List } from './bits.js';
+import { ask } from './dialog.js';
 import { ImageField } from './images.js';
 import { Card, choices, detached, Item, operate, useList } from './operate.js';
 import { orAtNextStart } from './pending.js';
 import { t } from '../words.js';
+import { summary } from '../words/guest.js';
 import { network } from '../words/network.js';
 import { stored } from '../words/results.js';
+
+const mustStop = (guest, device) => guest.run && !device.removable;
+const explainStop = guest => ask({ title: t.notPossible(t.remove, guest.name), text: summary.notRemovable });
 
 const addDisk = (guest, pools) => operate({
   title: t.addDisk, verb: t.add, forcible: true,
@@ -25,25 +30,26 @@ const addDisk = (guest, pools) => operate({
 });
 
 const resizeDisk = (guest, disk) => operate({
-  title: t.resizeNamed(disk.name), verb: t.resize, forcible: true,
+  title: t.resizeNamed(network.partOf(disk.name, guest.name)), verb: t.resize, forcible: true,
   fields: html`<${Field} label=${t.diskSize} hint=${t.resizeHint} name="size" defaultValue=${disk.size ?? ''} required />`,
   command: ({ size }) => commandLine('vm disk resize', [guest.name, disk.name, size || 'SIZE']),
-  work: (values, tell, signal, force) => call('POST', `${ofGuest(guest.uuid, 'disks', disk.name, 'resize')}?force=${force}`, values),
+  work: (values, tell, signal, force) =>
+    call('POST', `${ofGuest(guest.uuid, 'disks', disk.name, 'resize')}?force=${force}`, values, undefined, ifUnchanged(guest)),
 });
 
 const moveDisk = (guest, disk, pools, current) => operate({
-  title: t.moveNamed(disk.name), verb: t.moveDisk,
+  title: t.moveNamed(network.partOf(disk.name, guest.name)), verb: t.moveDisk,
   fields: html`<${Field} label=${t.pool} name="pool" options=${pools} defaultValue=${Object.keys(pools).find(pool => pool !== current)} />
     <${Check} label=${t.moveReplica} name="replica" />`,
   command: ({ pool, replica }) => commandLine('vm disk move', [guest.name, disk.name, pool], { replica: Boolean(replica) }),
-  work: ({ pool, replica }, tell) => detached(ofGuest(guest.uuid, 'disks', disk.name, 'move'), { pool, replica: Boolean(replica) }, tell),
+  work: ({ pool, replica }, tell) => detached(ofGuest(guest.uuid, 'disks', disk.name, 'move'), { pool, replica: Boolean(replica) }, tell, ifUnchanged(guest)),
 });
 
-const removeDisk = (guest, disk) => operate({
-  title: t.removeNamed(disk.name), verb: t.remove, danger: true,
+export const removeDisk = (guest, disk) => operate({
+  title: t.removeNamed(network.partOf(disk.name, guest.name)), text: summary.keepsFile, verb: t.remove, danger: true,
   fields: html`<${Check} label=${t.deleteData} name="erase" />`,
   command: ({ erase }) => commandLine('vm disk rm', [guest.name, disk.name], { delete: Boolean(erase) }),
-  work: ({ erase }) => call('DELETE', `${ofGuest(guest.uuid, 'disks', disk.name)}?delete=${Boolean(erase)}`),
+  work: ({ erase }) => call('DELETE', `${ofGuest(guest.uuid, 'disks', disk.name)}?delete=${Boolean(erase)}`, undefined, undefined, ifUnchanged(guest)),
 });
 
 const addDrive = guest => operate({
@@ -57,9 +63,9 @@ const addDrive = guest => operate({
 });
 
 const detachStored = (guest, { name }) => operate({
-  title: stored.detachNamed(name), verb: stored.detach,
+  title: stored.detachNamed(network.partOf(name, guest.name)), verb: stored.detach,
   command: () => commandLine('vm disk rm', [guest.name, name]),
-  work: () => call('DELETE', ofGuest(guest.uuid, 'disks', name)),
+  work: () => call('DELETE', ofGuest(guest.uuid, 'disks', name), undefined, undefined, ifUnchanged(guest)),
 });
 
 export function Disks({ guest, spec }) {
@@ -72,7 +78,7 @@ export function Disks({ guest, spec }) {
         file.displaced && (file.returning ? t.returning : t.displaced), file.warning]}
         actions=${[
         [t.resize, () => resizeDisk(guest, disk)], Object.keys(pools).length > 1 && [t.moveDisk, () => moveDisk(guest, disk, pools, file.pool)],
-        [t.remove, () => removeDisk(guest, disk)],
+        [t.remove, () => mustStop(guest, disk) ? explainStop(guest) : removeDisk(guest, disk)],
       ]} />`;
     })}
     ${spec.attachments?.map(disk => html`<${Item} name=${disk.name} details=${[[disk.size, stored.attached(disk.disk, disk.snapshot.slice(0, 8))]]}
@@ -80,21 +86,22 @@ export function Disks({ guest, spec }) {
   <//>`;
 }
 
-function nicFields(nic) {
+function nicFields(nic, bridges = []) {
   const form = formOf(nic);
   return html`<div class="fields">
     <${Field} label=${t.network} name="kind" options=${t.nicKinds} defaultValue=${form.kind} />
-    <${Field} label=${t.bridgeOrNetwork} name="attachment" defaultValue=${form.attachment} />
+    <${Field} label=${t.bridgeOrNetwork} name="attachment" list="bridges" defaultValue=${form.attachment} />
+    <datalist id="bridges">${bridges.map(bridge => html`<option value=${bridge} />`)}</datalist>
     <${Field} label=${t.vlan} name="vlan" type="number" min="1" max="4094" defaultValue=${form.vlan} />
     <${Field} label=${network.trunk} hint=${network.trunkHint} name="trunk" defaultValue=${form.trunk} />
-    <${Field} label=${t.mac} hint=${t.macHint} name="mac" defaultValue=${form.mac} />
+    <${Field} label=${t.mac} hint=${nic.mac ? undefined : t.macHint} name="mac" defaultValue=${form.mac} required=${Boolean(nic.mac)} />
     <${Field} label=${network.sources} hint=${network.sourcesHint} name="ip" defaultValue=${form.ip} />
   </div>
   ${Object.entries(network.permissions).map(([name, label]) => html`<${Check} ...${{ name, label }} defaultChecked=${Boolean(form[name])} />`)}`;
 }
 
-const addNIC = (spec, bridge) => operate({
-  title: t.addNIC, verb: t.add, forcible: true, fields: nicFields(bridge ? { bridge } : { type: 'user' }),
+const addNIC = (spec, bridges = []) => operate({
+  title: t.addNIC, verb: t.add, forcible: true, fields: nicFields(bridges.length > 0 ? { bridge: onlyOne(bridges) } : { type: 'user' }, bridges),
   command: values => commandLine('vm nic add', [spec.name, optionText(changedOptions({}, values)) || 'NIC'], { pending: true }),
   work: (values, tell, signal, force) => {
     if (values.kind !== 'user' && !values.attachment) throw Object.assign(new Error(network.needsName), { field: 'attachment' });
@@ -104,12 +111,12 @@ const addNIC = (spec, bridge) => operate({
 
 // patchList edits the current list, because PATCH replaces all of it.
 async function patchList(uuid, key, change) {
-  const { spec, pending } = await call('GET', ofGuest(uuid)), { next = spec } = pending ? await call('POST', ofGuest(uuid, 'preview'), {}) : {};
-  return orAtNextStart('PATCH', uuid, { [key]: change(next[key] ?? []) });
+  const guest = await call('GET', ofGuest(uuid)), { next = guest.spec } = guest.pending ? await call('POST', ofGuest(uuid, 'preview'), {}) : {};
+  return orAtNextStart('PATCH', uuid, { [key]: change(next[key] ?? []) }, { routing: ifUnchanged(guest) });
 }
 
 const editNIC = (spec, nic) => operate({
-  title: t.changeNamed(nic.mac), fields: nicFields(nic),
+  title: t.changeNamed(network.partOf(nic.mac, spec.name)), fields: nicFields(nic),
   command: values => commandLine('vm nic set', [spec.name, nic.mac, optionText(changedOptions(nic, values)) || 'OPTIONS'], { pending: true }),
   work: values => patchList(spec.uuid, 'nics', nics => {
     if (!nics.some(one => one.mac === nic.mac)) throw new Error(t.changedMeanwhile(spec.name));
@@ -118,7 +125,7 @@ const editNIC = (spec, nic) => operate({
 });
 
 const removeNIC = (spec, { mac }) => operate({
-  title: t.removeNamed(mac), verb: t.remove, danger: true,
+  title: t.removeNamed(network.partOf(mac, spec.name)), verb: t.remove, danger: true,
   command: () => commandLine('vm nic rm', [spec.name, mac]),
   work: () => call('DELETE', ofGuest(spec.uuid, 'nics', mac)),
 });
@@ -126,11 +133,15 @@ const removeNIC = (spec, { mac }) => operate({
 export function NICs({ guest, spec, nextSpec }) {
   const { value: bridges, error } = useList(guest.state !== 'unknown' && '/v1/node/bridges', 0, guest.owner);
   const nextOf = nic => nextSpec.nics?.find(one => one.mac === nic.mac) ?? nic;
-  return html`<${Card} title=${t.nics} error=${error} actions=${[[t.addNIC, () => addNIC(spec, bridges?.[0])]]}>
-    ${spec.nics?.map(nic => html`<${Item} name=${nic.network ?? nic.bridge ?? nic.tap ?? t.networks.user}
+  const added = nextSpec.nics?.filter(nic => !spec.nics?.some(one => one.mac === nic.mac)) ?? [];
+  return html`<${Card} title=${t.nics} error=${error} actions=${[[t.addNIC, () => addNIC(spec, bridges)]]}>
+    ${[...spec.nics ?? [], ...added].map(nic => html`<${Item} name=${nic.network ?? nic.bridge ?? nic.tap ?? t.networks.user}
       details=${[[nic.mac, nic.model ?? 'virtio', nic.vlan && `${t.vlan} ${nic.vlan}`,
         formOf(nic).trunk && `${network.trunk}: ${nic.trunk}`], Object.keys(network.permissions).map(key => nic[key] && network.permissions[key])]}
-      actions=${[!nic.tap && [t.change, () => editNIC(spec, nextOf(nic))], [t.remove, () => removeNIC(spec, nic)]]} />`)}
+      actions=${[!nic.tap && [t.change, () => editNIC(spec, nextOf(nic))],
+        [t.remove, () => mustStop(guest, nic) && !added.includes(nic) ? explainStop(guest) : removeNIC(spec, nic)]]}>
+      ${added.includes(nic) && html`<${Badge} tone="warn">${t.pending}<//>`}
+    <//>`)}
   <//>`;
 }
 
@@ -140,16 +151,16 @@ const directions = { allow_in: network.allowIn, allow_out: network.allowOut };
 const changedRules = (spec, values) => Object.keys(directions).map(key => [key, rulesOf(values[key])])
   .filter(([key, rules]) => rules.join(' ') !== (spec[key] ?? []).join(' '));
 
-const editFirewall = spec => operate({
+export const editFirewall = (guest, spec) => operate({
   title: t.settingsOf(network.firewall, spec.name),
   fields: html`${Object.entries(directions).map(([name, label]) => html`
     <${Field} ...${{ name, label }} hint=${network.rulesHint} lines="5" defaultValue=${(spec[name] ?? []).join('\n')} />`)}`,
   command: values => commandLine('vm set', [spec.name],
     Object.fromEntries(changedRules(spec, values).map(([key, rules]) => [key.replace('_', '-'), rules.length > 0 ? rules : 'any']))),
-  work: values => call('PATCH', ofGuest(spec.uuid), Object.fromEntries(changedRules(spec, values))),
+  work: values => call('PATCH', ofGuest(spec.uuid), Object.fromEntries(changedRules(spec, values)), undefined, ifUnchanged(guest)),
 });
 
-export const Firewall = ({ spec }) => html`<${Card} title=${network.firewall} actions=${[[t.change, () => editFirewall(spec)]]}>
+export const Firewall = ({ guest, spec }) => html`<${Card} title=${network.firewall} actions=${[[t.change, () => editFirewall(guest, spec)]]}>
   <${List} rows=${Object.entries(directions).map(([key, label]) => [label, spec[key]?.join(' · ') ?? network.everything])} />
 <//>`;
 
@@ -169,7 +180,7 @@ const withoutDevice = name => list => list.flatMap((one, i) => one.name !== name
   : one.type === 'serial' && list.slice(i + 1).some(later => later.type === 'serial') ? { type: 'serial' } : []);
 
 const detach = (spec, { name }) => operate({
-  title: t.removeNamed(name), verb: t.remove, danger: true,
+  title: t.removeNamed(network.partOf(name, spec.name)), verb: t.remove, danger: true,
   command: () => commandLine('vm set', [spec.name], { 'remove-device': name, pending: true }),
   work: () => patchList(spec.uuid, 'devices', withoutDevice(name)),
 });

@@ -1,7 +1,7 @@
 // The jobs that have ended, on all hosts.
 import { html, useState } from '../lib/ui.js';
 import { moment, seconds } from '../lib/format.js';
-import { Badge, Check, Empty } from './bits.js';
+import { Badge, Check, Empty, withCode } from './bits.js';
 import { Card, Item, useList } from './operate.js';
 import { t } from '../words.js';
 import { history } from '../words/hosts.js';
@@ -28,7 +28,8 @@ export function FinishedJobs({ titleOf }) {
     <${Check} label=${history.failedOnly} checked=${failedOnly} onChange=${() => setFailedOnly(!failedOnly)} />
     ${value && !jobs.length && html`<${Empty}>${history.none}<//>`}
     ${jobs.slice(0, shown).map(job => html`
-      <${Item} key=${job.id} name=${titleOf(job)} details=${[[moment(job.ended), t.on(job.node), job.user, history.took(durationOf(job))], job.reason]}>
+      <${Item} key=${job.id} name=${titleOf(job)} details=${[[moment(job.ended), t.on(job.node), job.user, history.took(durationOf(job))]]}
+        note=${job.reason && withCode(job.reason)}>
         <${Badge} tone=${tones[job.outcome]}>${job.outcome}<//>
       <//>`)}
     ${jobs.length > shown && html`<button onClick=${() => setShown(shown + pageSize)}>${history.older}</button>`}

@@ -32,11 +32,8 @@ export const uploadImage = (node, onUploaded) => operate({
   fields: html`<${Field} label=${t.file} name="file" type="file" required /><${Check} label=${t.replaceImage} name="replace" />`,
   command: ({ file }) => commandLine('image upload', [file?.name || 'FILE'], { node }),
   work: async ({ file, replace }, tell, signal) => {
-    const images = replace ? [] : await call('GET', '/v1/images', undefined, signal, { node });
-    if (images.some(image => image.url.startsWith('upload:') && image.name === file.name.replaceAll(',', '_'))) {
-      throw Object.assign(new Error(t.existsOn(file.name, node)), { field: 'file' });
-    }
-    const image = await upload(file, node, signal, sent => tell({ progress: sent / file.size, text: t.partOf(bytes(sent), bytes(file.size)) }));
+    const onSent = sent => tell({ progress: sent / file.size, text: t.partOf(bytes(sent), bytes(file.size)) });
+    const image = await upload(file, node, signal, onSent, '/v1/images/upload', { if_absent: !replace });
     onUploaded?.(image);
   },
 });
@@ -50,7 +47,7 @@ export function importGuest(node, path = '') {
       <${Check} label=${t.startAtOnce} name="start" />`,
     command: values => commandLine('import', [values.path || 'FILE'], { ...options(values), node }),
     work: async (values, tell, signal, force) => {
-      const { foreign } = await detached('/v1/import', { path: await fetched(values.path, tell, signal, node), ...options(values), force }, tell, node);
+      const { foreign } = await detached('/v1/import', { path: await fetched(values.path, tell, signal, node), ...options(values), force }, tell, { node });
       return { warnings: [...foreign?.notes ?? [], ...foreign?.left?.map(t.notImported) ?? []] };
     },
   });

@@ -17,6 +17,7 @@ const Job = ({ job }) => html`
     </div>
     ${!job.over && html`<${Bar} part=${job.progress} label=${job.title} />`}
     ${job.text && !job.error && html`<p class="quiet">${job.text}</p>`}
+    ${job.over && job.lines?.map(text => html`<p class="quiet">${text}</p>`)}
     ${job.warnings?.map(text => html`<p class="note warn">${withCode(text)}</p>`)}
     <${Failure} error=${job.error} />
     ${job.reopen && html`<div class="row end"><button class="small" onClick=${() => { dismiss(job.id); job.reopen(); }}>${t.backToForm}</button></div>`}

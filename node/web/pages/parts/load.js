@@ -1,6 +1,7 @@
 // Resource usage graphs for a guest and for the hosts.
 import { html, useState } from '../lib/ui.js';
 import { bytes, percent, rate, seconds } from '../lib/format.js';
+import { loadOf } from '../lib/identity.js';
 import { liveEvery, useHistory, useLive } from '../lib/load.js';
 import { isProtected, isUp } from '../lib/pair.js';
 import { Switch } from './bits.js';
@@ -20,7 +21,7 @@ export function GuestLoad({ guest, pair }) {
   const past = useHistory(hours, graphPoints), live = useLive(guest, !hours && isUp(guest), pair.self);
   const frame = hours ? frameOf(hours) : liveFrame(live);
   const of = (field, label, scale = 1) =>
-    seriesOf(hours ? past : live, frame.from, label, point => point.guests?.find(one => one.vm === guest.name)?.[field] / scale);
+    seriesOf(hours ? past : live, frame.from, label, point => loadOf(guest, point)?.[field] / scale);
   const inside = of('memory_used');
   return html`<div class="stack">
     <${Switch} label=${t.range} options=${[[0, t.live], ...ranges]} value=${hours} choose=${setHours} />

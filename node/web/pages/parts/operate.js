@@ -1,6 +1,7 @@
 // Forms that start an operation, and the cards that offer them.
 import { html } from '../lib/ui.js';
 import { call } from '../lib/api.js';
+import { sentence } from '../lib/format.js';
 import { carryOut, changes, phaseOf, run } from '../lib/jobs.js';
 import { usePoll } from '../lib/poll.js';
 import { warningsOf } from '../lib/results.js';
@@ -10,11 +11,15 @@ import { t } from '../words.js';
 
 export const currentGuests = async () => (await call('GET', '/v1/status')).vms;
 
-// expectUnchanged refuses a form whose words no longer fit its guest.
-async function expectUnchanged(guest) {
+// expectUnchanged refuses a form whose words no longer fit its guest, and returns that guest as it is now.
+export async function expectUnchanged(guest) {
   const now = (await currentGuests()).find(one => one.uuid === guest.uuid);
   if (now?.name !== guest.name || now.run !== guest.run) throw new Error(t.changedMeanwhile(guest.name));
+  return now;
 }
+
+// explainRefusal gives the agent's reason for refusing an action.
+export const explainRefusal = (guest, action, label) => ask({ title: t.notPossible(label, guest.name), text: sentence(guest.refusals[action]) });
 
 // operate opens a form, and runs work(values, tell, signal, force) as a job. The form stays open until the job reports
 // progress or succeeds, and a job that fails later leads back to it, so that a refusal costs the user no input.
@@ -59,9 +64,9 @@ export function operate(form) {
 }
 
 // detached runs an operation that reports its phases, and returns its last message. The user can cancel it, but closing the page does not.
-export function detached(path, options, tell, node) {
+export function detached(path, options, tell, routing) {
   const each = now => tell({ detached: true, progress: now.progress || undefined, text: t.phases[phaseOf(now)] ?? phaseOf(now), warnings: warningsOf(now) });
-  return carryOut(path, options, tell.allowCancel(), each, node);
+  return carryOut(path, options, tell.allowCancel(), each, routing);
 }
 
 // useList polls a collection, and again after each job or a change of key. A backup target that is away delays its lists for a while.
@@ -82,10 +87,11 @@ export const Card = ({ title, actions, error, empty, children }) => html`<sectio
   ${children}
 </section>`;
 
-export const Item = ({ name, href, details, actions, children }) => html`<div class="row item" data-item=${name}>
+export const Item = ({ name, href, details, note, actions, children }) => html`<div class="row item" data-item=${name}>
   <div class="grow">
     <strong>${href ? html`<a href=${href}>${name}</a>` : name}</strong>
     ${details?.filter(Boolean).map(line => html`<small>${[line].flat().filter(Boolean).join(' · ')}</small>`)}
+    ${note && html`<small>${note}</small>`}
   </div>
   ${children}
   <${Buttons} actions=${actions} subject=${name} />

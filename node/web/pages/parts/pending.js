@@ -1,22 +1,23 @@
 // The changes that wait for a guest's next start.
 import { html } from '../lib/ui.js';
-import { call, ofGuest } from '../lib/api.js';
+import { call, ifUnchanged, ofGuest } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
+import { pendingRows } from '../lib/pending.js';
 import { List } from './bits.js';
 import { Card, operate } from './operate.js';
 import { t } from '../words.js';
 
-const discard = guest => operate({
-  title: t.discardPending(guest.name), verb: t.discard,
+export const discard = guest => operate({
+  title: t.discardPending(guest.name), verb: t.discard, fields: html`<${List} rows=${pendingRows(guest.pending)} />`,
   command: () => commandLine('vm set', [guest.name], { 'discard-pending': true }),
-  work: () => call('DELETE', ofGuest(guest.uuid, 'pending')),
+  work: () => call('DELETE', ofGuest(guest.uuid, 'pending'), undefined, undefined, ifUnchanged(guest)),
 });
 
 // orAtNextStart makes a change now if the guest can take it, and otherwise stores it. list is disks or nics, to add to those.
-/** @type {(method: string, uuid: string, body: object, options?: { list?: string, force?: boolean }) => Promise<object>} */
-export async function orAtNextStart(method, uuid, body, { list, force = false } = {}) {
+/** @type {(method: string, uuid: string, body: object, options?: { list?: string, force?: boolean, routing?: object }) => Promise<object>} */
+export async function orAtNextStart(method, uuid, body, { list, force = false, routing } = {}) {
   const before = await call('GET', ofGuest(uuid));
-  const changed = await call(method, `${ofGuest(uuid, 'pending', ...list ? [list] : [])}?force=${force}`, body);
+  const changed = await call(method, `${ofGuest(uuid, 'pending', ...list ? [list] : [])}?force=${force}`, body, undefined, routing);
   const isNew = ({ field, to }) => !before.pending?.some(earlier => earlier.field === field && earlier.to === to);
   return { warnings: changed.warnings, text: changed.pending?.some(isNew) && t.savedAsPending };
 }
@@ -24,5 +25,5 @@ export async function orAtNextStart(method, uuid, body, { list, force = false } 
 export const Pending = ({ guest, may }) => guest.pending && html`
   <${Card} title=${t.pendingChanges} actions=${[may('administer') && [t.discard, () => discard(guest)]]}>
     <p class="quiet">${t.pendingText}</p>
-    <${List} rows=${guest.pending.map(({ field, from, to }) => [field, `${from || '–'} → ${to || '–'}`])} />
+    <${List} rows=${pendingRows(guest.pending)} />
   <//>`;

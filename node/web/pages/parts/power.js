@@ -6,22 +6,23 @@ import { seconds, sentence } from '../lib/format.js';
 import { carryOut, jobs, namedCall, run } from '../lib/jobs.js';
 import { acceptsGuests } from '../lib/pair.js';
 import { powerVerbs, warningOf } from '../lib/power.js';
-import { removalOutcome } from '../lib/results.js';
+import { migrationOutcome, removalOutcome } from '../lib/results.js';
 import { go } from '../lib/route.js';
 import { Field } from './bits.js';
-import { ask } from './dialog.js';
 import { Icon } from './icon.js';
-import { operate } from './operate.js';
+import { explainRefusal, operate } from './operate.js';
 import { clone } from './settings.js';
 import { t } from '../words.js';
 
-function act(guest, verb) {
+export function act(guest, verb) {
   const title = t.acts[verb](guest.name), text = warningOf(verb, [guest]);
   const send = () => call('POST', ofGuest(guest.uuid, verb));
-  if (!text) return run({ title }, send);
+  const key = `${verb} ${guest.uuid}`;
+  if (jobs.get().some(job => job.key === key && !job.over)) return undefined; // a double click
+  if (!text) return run({ title, key }, send);
   const isGentle = ['stop', 'reboot'].includes(verb);
   return operate({
-    title, text, guest, verb: t.verbs[verb], danger: !isGentle,
+    title, text, guest, verb: t.verbs[verb], danger: !isGentle && verb !== 'start',
     command: () => commandLine(`vm ${verb}`, [guest.name]),
     work: (_, tell) => {
       if (!isGentle) return send();
@@ -51,7 +52,7 @@ function migrate(guest, peer, destinations) {
         detached: true, progress: partOf(move), warnings: move.warnings,
         text: (t.phases[move.phase] ?? move.phase) + (move.remaining_seconds ? t.left(seconds(move.remaining_seconds)) : ''),
       }));
-      return { text: t.moved(last.to, last.downtime_seconds && seconds(last.downtime_seconds)) };
+      return migrationOutcome(last);
     },
   });
 }
@@ -70,7 +71,7 @@ const remove = guest => operate({
 // Refusal stands in for the button of an action that the agent would refuse, and gives the reason.
 function Refusal({ guest, action, label }) {
   const reason = guest.refusals?.[action];
-  const explain = () => ask({ title: t.notPossible(label, guest.name), text: sentence(reason) });
+  const explain = () => explainRefusal(guest, action, label);
   return reason && html`<button aria-disabled="true" title=${sentence(reason)} onClick=${explain}>${label}</button>`;
 }
 

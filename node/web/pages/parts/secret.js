@@ -1,20 +1,21 @@
 // A secret that the agent shows only once. It has its own dialog, which no form replaces and which only its button closes.
 import { html, shared, useLayoutEffect, useRef } from '../lib/ui.js';
-import { askBeforeLeaving } from '../lib/session.js';
+import { askBeforeLeaving, outlastSession } from '../lib/session.js';
 import { Code } from './bits.js';
 import { account } from '../words/account.js';
 
 /** @typedef {{ title: string, text: string, secret: string }} Secret */
 
-const waiting = shared([]);
+export const waiting = shared([]);
 
 askBeforeLeaving(() => waiting.get().length > 0);
 
 /**
- * showSecret resolves when the user has stored the secret.
+ * showSecret resolves when the user has stored the secret. If the session ends before that, the secret waits for its user's next login.
  * @param {Secret} secret
  */
-export const showSecret = secret => new Promise(onStored => waiting.set([...waiting.get(), { ...secret, onStored }]));
+export const showSecret = secret =>
+  outlastSession(() => new Promise(onStored => waiting.set([...waiting.get(), { ...secret, onStored }])));
 
 /** @param {Secret & { onStored: () => void }} props */
 function SecretDialog({ title, text, secret, onStored }) {

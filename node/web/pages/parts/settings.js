@@ -71,11 +71,29 @@ const inputOf = spec => setting => setting.check
   : html`<${Field} label=${setting.label} name=${setting.flag} defaultValue=${valueOf(spec, setting) ?? ''}
     required=${setting.unset === undefined} ...${setting.input} />`;
 
-const edit = (spec, title, settings) => operate({
+// settingAtFault finds the setting that the agent refuses on its own, because a bad spec's error names none.
+async function settingAtFault(spec, changed) {
+  for (const change of changed) {
+    const isValid = await call('POST', ofGuest(spec.uuid, 'preview'), patchOf([change])).then(() => true, () => false);
+    if (!isValid) return change[0].flag;
+  }
+  return undefined;
+}
+
+export const edit = (spec, title, settings) => operate({
   title: t.settingsOf(title, spec.name), forcible: true,
+  text: ({ protection }) => protection === 'none' && spec.protection.level !== 'none' && summary.dropsReplica,
   fields: html`<div class="fields">${settings.map(inputOf(spec))}</div>`,
   command: values => [commandLine('vm set', [spec.name]), ...changedSettings(spec, settings, values).map(flagText), '--pending'].join(' '),
-  work: (values, tell, signal, force) => orAtNextStart('PATCH', spec.uuid, patchOf(changedSettings(spec, settings, values)), { force }),
+  work: async (values, tell, signal, force) => {
+    const changed = changedSettings(spec, settings, values);
+    try {
+      return await orAtNextStart('PATCH', spec.uuid, patchOf(changed), { force });
+    } catch (error) {
+      if (error.code === 'usage') error.field ??= await settingAtFault(spec, changed);
+      throw error;
+    }
+  },
 });
 
 const labelLines = labels => Object.entries(labels ?? {}).map(label => label.join('='));
@@ -141,5 +159,5 @@ export function Settings({ guest, spec, nextSpec, pair }) {
       ]} />
     <//>
     ${machine}<${Disks} ...${{ guest, spec }} /><${BootOrder} ...${{ spec, nextSpec }} /><${NICs} ...${{ guest, spec, nextSpec }} />
-    <${Firewall} spec=${spec} /><${Devices} ...${{ guest, spec }} />${others}`;
+    <${Firewall} ...${{ guest, spec }} /><${Devices} ...${{ guest, spec }} />${others}`;
 }

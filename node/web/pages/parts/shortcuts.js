@@ -27,6 +27,7 @@ export function useShortcuts(pair) {
     };
     const pressed = event => {
       if (!keys[event.key] || event.ctrlKey || event.metaKey || event.altKey || event.target.closest('form, dialog, input, select, .glass')) return;
+      if (document.querySelector('.glass') && !event.target.matches('.glass-bar')) return; // the keys may be meant for the guest
       event.preventDefault();
       keys[event.key]();
     };

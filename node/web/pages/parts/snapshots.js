@@ -10,7 +10,7 @@ import { contentsOf, restoreEffect, restoreOutcome, snapshotOutcome } from '../l
 import { attachAction } from './attach.js';
 import { Check, Empty, Failure, Field } from './bits.js';
 import { Icon } from './icon.js';
-import { Buttons, Card, currentGuests, detached, Item, operate, useList } from './operate.js';
+import { Buttons, Card, currentGuests, detached, explainRefusal, Item, operate, useList } from './operate.js';
 import { t } from '../words.js';
 import { stored } from '../words/results.js';
 
@@ -22,7 +22,7 @@ function argumentsOf(snapshot, all, guests) {
   return [guests.some(guest => guest.uuid === snapshot.uuid) ? snapshot.vm : snapshot.uuid, hasNamesake ? snapshot.id : snapshot.name];
 }
 
-const take = guest => operate({
+const take = guest => guest.refusals?.capture ? explainRefusal(guest, 'capture', t.takeSnapshot) : operate({
   title: t.takeSnapshot, verb: t.take,
   fields: html`<${Field} label=${t.name} hint=${t.snapshotNameHint} name="name" /><${Field} label=${t.description} name="description" />
     <${Check} label=${t.withMemory} name="memory" defaultChecked />`,
@@ -33,7 +33,7 @@ const take = guest => operate({
 
 const restore = (guest, snapshot, args) => operate({
   title: t.restoreNamed(snapshot.name), verb: t.restore, danger: true, guest, forcible: true,
-  text: `${t.restoreText(moment(snapshot.time))} ${restoreEffect(guest, snapshot.memory)}`,
+  text: `${t.restoreText(moment(snapshot.time))} ${stored.revertsHardware} ${restoreEffect(guest, snapshot.memory)}`,
   fields: html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />
     ${snapshot.memory && html`<${Check} label=${t.bootInstead} hint=${restoreEffect(guest, false)} name="boot" data-flag="no-memory" />`}
     <${Check} label=${stored.acceptLoss} name="accept-loss" />`,
@@ -63,7 +63,7 @@ const remove = (snapshot, args) => operate({
 function actionsFor(snapshot, { all, guests, may }) {
   const args = argumentsOf(snapshot, all, guests), guest = guests.find(one => one.uuid === snapshot.uuid);
   return [
-    guest && may('operate') && [t.restore, () => restore(guest, snapshot, args)],
+    guest && may('operate') && [t.restore, () => guest.refusals?.restore ? explainRefusal(guest, 'restore', t.restore) : restore(guest, snapshot, args)],
     ...may('administer')
       ? [attachAction(snapshot.name, snapshot, guests), [t.clone, () => clone(snapshot, args)], [t.remove, () => remove(snapshot, args)]] : [],
   ];
@@ -95,7 +95,7 @@ const Branch = ({ chain, around }) => html`<ol class="tree">
 export function Snapshots({ guest, pair, may }) {
   const list = guest.state !== 'unknown' && (signal => call('GET', ofGuest(guest.uuid, 'snapshots'), undefined, signal));
   const { value, error } = usePoll(list, 15000, [changes.use(), guest.owner]);
-  const all = value ?? [], around = { all, guests: pair.status.vms, may };
+  const all = value?.filter(snapshot => !snapshot.temporary) ?? [], around = { all, guests: pair.status.vms, may };
   return html`<section class="card stack">
     <div class="row">
       <h2 class="grow">${t.snapshots}</h2>
@@ -109,7 +109,7 @@ export function Snapshots({ guest, pair, may }) {
 
 export function OrphanedSnapshots({ guests, may }) {
   const { value, error } = useList('/v1/snapshots', 60000);
-  const all = value?.filter(snapshot => !guests.some(guest => guest.uuid === snapshot.uuid)) ?? [];
+  const all = value?.filter(snapshot => !snapshot.temporary && !guests.some(guest => guest.uuid === snapshot.uuid)) ?? [];
   return (all.length > 0 || error) && html`<${Card} title=${stored.ofRemoved} error=${error}>
     ${all.map(snapshot => html`<${Item} key=${snapshot.id} name=${`${snapshot.vm}, ${snapshot.name}`} details=${[snapshot.description, factsOf(snapshot)]}
       actions=${actionsFor(snapshot, { all, guests, may })} />`)}

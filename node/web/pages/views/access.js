@@ -5,7 +5,7 @@ import { commandLine } from '../lib/command.js';
 import { moment } from '../lib/format.js';
 import { changes } from '../lib/jobs.js';
 import { usePoll } from '../lib/poll.js';
-import { Badge, Empty, Failure, Field } from '../parts/bits.js';
+import { Badge, Check, Empty, Failure, Field } from '../parts/bits.js';
 import { enrolOther, enrolSelf } from '../parts/factor.js';
 import { Icon } from '../parts/icon.js';
 import { operate } from '../parts/operate.js';
@@ -13,10 +13,9 @@ import { showSecret } from '../parts/secret.js';
 import { t } from '../words.js';
 import { account as accountWords } from '../words/account.js';
 
-// expectUnchanged refuses an edit that would recreate a removed user, or leave another role than the form shows.
-async function expectUnchanged(was) {
-  const now = (await call('GET', '/v1/accounts')).find(one => one.user && one.name === was.name);
-  if (now?.role !== was.role) throw new Error(t.changedMeanwhile(was.name));
+function expiryOf(days, never) {
+  if (never) return '0001-01-01T00:00:00Z';
+  return days ? new Date(Date.now() + days * 86400e3).toISOString() : undefined;
 }
 
 // set creates a user or a token, or edits the existing user was.
@@ -30,32 +29,31 @@ export function set(user, was) {
       ${user && html`<${Field} label=${t.password} hint=${was ? accountWords.keepsPassword : t.passwordHint} name="secret" type="password"
         autocomplete="new-password" minlength="12" required=${!was} />`}
       <${Field} label=${t.role} name="role" options=${roles} defaultValue=${was?.role} />
-      <${Field} label=${t.endsAfter} hint=${was ? t.endStays : t.endsHint} name="days" type="number" min="1" max="36500" />`,
-    command: ({ name = was?.name, secret, role, days }) => commandLine(user ? 'console user' : 'console token', [name || 'NAME'], {
-      role: role !== was?.role && t.roleNames[role], expire: days && `${days}d`, 'keep-password': keepsPassword(secret),
+      <${Field} label=${t.endsAfter} hint=${was ? t.endStays : t.endsHint} name="days" type="number" min="1" max="36500" />
+      ${was?.expires && html`<${Check} label=${accountWords.neverExpires} name="never" />`}`,
+    command: ({ name = was?.name, secret, role, days, never }) => commandLine(user ? 'console user' : 'console token', [name || 'NAME'], {
+      role: role !== was?.role && t.roleNames[role], expire: never ? 'never' : days && `${days}d`, 'keep-password': keepsPassword(secret),
     }),
-    work: async ({ name = was.name, secret, role, days }) => {
-      if (was) await expectUnchanged(was);
+    work: async ({ name = was.name, secret, role, days, never }) => {
       const made = await call('POST', '/v1/accounts', {
-        name, user, secret, keep_password: keepsPassword(secret), if_absent: !was,
-        role: role === was?.role ? undefined : role, // so that the form does not undo another person's edit
-        expires: days ? new Date(Date.now() + days * 86400e3).toISOString() : undefined,
+        name, user, secret, role, keep_password: keepsPassword(secret), if_absent: !was, if_revision: was?.revision,
+        expires: expiryOf(days, never),
       });
       if (made.secret) showSecret({ title: t.tokenNamed(made.name), text: t.shownOnce, secret: made.secret });
     },
   });
 }
 
-const remove = ({ name }) => operate({
+const remove = ({ name, revision }) => operate({
   title: t.removeNamed(name), text: t.removeAccountText, verb: t.remove, danger: true,
   command: () => commandLine('console rm', [name]),
-  work: () => call('DELETE', `/v1/accounts/${encodeURIComponent(name)}`),
+  work: () => call('DELETE', `/v1/accounts/${encodeURIComponent(name)}?if_revision=${revision}`),
 });
 
-const removeFactor = ({ name }) => operate({
+const removeFactor = ({ name, revision }) => operate({
   title: t.removeFactorOf(name), text: t.removeFactorText, verb: t.remove, danger: true,
   command: () => `${commandLine('console user', [name])} --totp=false`,
-  work: () => call('POST', '/v1/accounts', { name, user: true, change_totp: { remove: true } }),
+  work: () => call('POST', '/v1/accounts', { name, user: true, if_revision: revision, change_totp: { remove: true } }),
 });
 
 // A call through the API could end with the admin's own session, before the recovery codes have arrived.
@@ -83,7 +81,7 @@ const Accounts = ({ user, all, who }) => html`<section class="card stack">
 </section>`;
 
 export function Access({ may, who }) {
-  const { value, error } = usePoll(may('administer') && (signal => call('GET', '/v1/accounts', undefined, signal)), 0, [changes.use()]);
+  const { value, error } = usePoll(may('administer') && (signal => call('GET', '/v1/accounts', undefined, signal)), 5000, [changes.use()]);
   if (!may('administer')) return html`<${Empty}><h1>${t.administratorsOnly}</h1><//>`;
   return html`<h1>${t.access}</h1>
     <${Failure} error=${error} />

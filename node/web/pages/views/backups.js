@@ -46,21 +46,21 @@ const check = ({ name }) => operate({
   },
 });
 
-const removeTarget = ({ name }) => operate({
-  title: t.removeNamed(name), text: t.removeTargetText, verb: t.remove, danger: true,
+export const removeTarget = ({ name, url }) => operate({
+  title: t.removeNamed(name), text: `${url} · ${t.removeTargetText}`, verb: t.remove, danger: true,
   command: () => commandLine('backup target rm', [name]),
-  work: () => call('DELETE', ofTarget(name)),
+  work: () => call('DELETE', `${ofTarget(name)}?if_url=${encodeURIComponent(url)}`),
 });
 
 export function Backups({ pair, may }) {
-  const { vms } = pair.status, { list, listError, targets, targetsError: error, targetNames, hasNoTarget } = useBackups(pair, may);
+  const { vms } = pair.status, { list, listError, targets, targetsError: error, targetNames, mayBackUp } = useBackups(pair, may);
   const orphans = list?.backups?.filter(backup => !vms.some(guest => guest.uuid === backup.uuid));
   return html`<h1>${t.backups}</h1>
     <${Card} title=${t.guests} error=${listError} empty=${!vms.length && t.noGuests}>
       ${!targets && html`<${ListWarnings} list=${list} />`}
       ${vms.map(guest => html`<${Item} name=${guest.name} href=${to('guests', guest.name, 'backups')}
         details=${[guest.backup?.waiting && t.waitingFor(guest.backup.waiting.join(', '))]}
-        actions=${[may('operate') && !hasNoTarget && [t.backUp, () => backUp(guest, targetNames)]]}><${Freshness} guest=${guest} /><//>`)}
+        actions=${[mayBackUp && [t.backUp, () => backUp(guest, targetNames)]]}><${Freshness} guest=${guest} /><//>`)}
     <//>
     ${may('administer') && html`<div class="halves">
       <${Card} title=${t.targets} error=${error} empty=${targets?.length === 0 && t.targetsText} actions=${[[t.addTarget, addTarget]]}>

@@ -37,7 +37,7 @@ const runSelftest = node => operate({
   verb: checks.runSelftest,
   command: () => commandLine('selftest', [], { node }),
   work: async (_, tell) => {
-    const report = await detached('/v1/node/selftest', undefined, tell, node);
+    const report = await detached('/v1/node/selftest', undefined, tell, { node });
     if (report.verdict === 'failed') throw new Error(checks.selftestFailed);
     return { text: checks.passed(triage(report.checks).passed.length, report.checks.length) };
   },

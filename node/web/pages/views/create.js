@@ -1,7 +1,8 @@
 // The form for a new guest, next to the equivalent command.
-import { html, useState } from '../lib/ui.js';
+import { html, shared, useEffect, useState } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { run } from '../lib/jobs.js';
+import { onlyOne } from '../lib/nics.js';
 import { acceptsGuests } from '../lib/pair.js';
 import { usePoll } from '../lib/poll.js';
 import { advisesForce } from '../lib/refusal.js';
@@ -12,6 +13,11 @@ import { fetched, ImageField, importGuest, uploadImage } from '../parts/images.j
 import { choices, useList } from '../parts/operate.js';
 import { refusalIn } from '../parts/refusal.js';
 import { t } from '../words.js';
+import { network } from '../words/network.js';
+
+// The draft outlasts a look at another page. Like the command line, it begins without a network.
+const blank = { name: '', os: 'linux', network: 'none', start: true };
+const draft = shared(blank);
 
 // preview returns what a node would make of the form. No guest has the UUID, so the preview is that of a new one.
 const preview = (form, node, signal) =>
@@ -47,6 +53,7 @@ export async function create(typed, isOpen) {
       tell({ hidden: true });
       return undefined;
     }
+    draft.set(blank);
     go('guests', made.name);
     tell({ warnings: made.warnings });
     return form.start ? call('POST', ofGuest(made.uuid, 'start')) : undefined;
@@ -55,7 +62,9 @@ export async function create(typed, isOpen) {
 }
 
 export function Create({ pair, may }) {
-  const [typed, setTyped] = useState({ name: '', os: 'linux', start: true });
+  const typed = draft.use();
+  const set = (name, value) => draft.set({ ...draft.get(), [name]: value });
+  useEffect(() => () => draft.set({ ...draft.get(), password: '', force: false }), []);
   const [attempt, setAttempt] = useState({});
   const usable = pair.hosts.filter(acceptsGuests).map(host => host.name);
   const hosts = pair.status.cluster?.grown ? { '': t.bestHost, ...choices(usable) } : choices(usable.length ? usable : [pair.self]);
@@ -67,11 +76,10 @@ export function Create({ pair, may }) {
   const usual = defaults.error ? undefined : defaults.value?.spec;
   const networks = Object.fromEntries(Object.entries(t.networks).filter(([kind]) => kind !== 'bridge' || bridges?.length));
   const form = Object.fromEntries(Object.entries({ ...typed, host }).map(([word, value]) => [word, word === 'password' ? value : value.trim?.() ?? value]));
-  if (!networks[form.network]) form.network = bridges?.length ? 'bridge' : 'none';
-  if (!bridges?.includes(form.bridge)) form.bridge = bridges?.[0] ?? '';
+  if (!networks[form.network]) form.network = 'none';
+  if (!bridges?.includes(form.bridge)) form.bridge = onlyOne(bridges);
   if (!pools[form.pool]) form.pool = '';
   const level = form.protection ?? usual?.protection.level;
-  const set = (name, value) => setTyped(was => ({ ...was, [name]: value }));
   const bind = name => ({ name, value: typed[name] ?? '', onInput: event => set(name, event.target.value) });
   const tick = name => ({ name, checked: Boolean(typed[name]), onChange: event => set(name, event.target.checked) });
   const takeUpload = image => set(/\.iso$/i.test(image.name) ? 'cdrom' : 'image', image.name);
@@ -104,8 +112,10 @@ export function Create({ pair, may }) {
         </section>
         <section class="card fields">
           <h2>${t.network}</h2>
-          <${Field} label=${t.connection} options=${networks} ...${bind('network')} value=${form.network} />
-          <${Field} label=${t.bridge} required disabled=${form.network !== 'bridge'} options=${choices(bridges ?? [])}
+          <${Field} label=${t.connection} hint=${form.network === 'none' ? network.none : undefined} options=${networks}
+            ...${bind('network')} value=${form.network} />
+          <${Field} label=${t.bridge} required disabled=${form.network !== 'bridge'}
+            options=${{ ...bridges?.length > 1 && { '': network.chooseBridge }, ...choices(bridges ?? []) }}
             hint=${bridges?.length === 0 ? t.noBridge(node) : undefined} ...${bind('bridge')} value=${form.bridge} />
           <${Field} label=${t.ipAddress} hint=${t.ipHint} disabled=${form.network !== 'bridge'} ...${bind('ip')} />
           <${Field} label=${t.vlan} type="number" min="1" max="4094" disabled=${form.network !== 'bridge'} ...${bind('vlan')} />

@@ -7,7 +7,7 @@ import { isEventOf } from '../lib/identity.js';
 import { changes } from '../lib/jobs.js';
 import { toneOf } from '../lib/pair.js';
 import { usePoll } from '../lib/poll.js';
-import { to } from '../lib/route.js';
+import { correctRoute, to } from '../lib/route.js';
 import { Alarms } from '../parts/alarms.js';
 import { GuestBackups } from '../parts/backups.js';
 import { Badge, Code, Empty } from '../parts/bits.js';
@@ -15,6 +15,7 @@ import { Boundary } from '../parts/boundary.js';
 import { Events } from '../parts/events.js';
 import { Facts } from '../parts/facts.js';
 import { GuestLoad } from '../parts/load.js';
+import { currentGuests } from '../parts/operate.js';
 import { Pending } from '../parts/pending.js';
 import { Power } from '../parts/power.js';
 import { Screen } from '../parts/screen.js';
@@ -51,7 +52,7 @@ function useGuest(guests, name, tab) {
   const guest = guests.find(one => one.uuid === (shown.current ?? name)) ?? guests.find(one => one.name === name);
   shown.current = guest?.uuid;
   useEffect(() => {
-    if (guest && ![guest.name, guest.uuid].includes(name)) location.replace(to('guests', guest.name, tab ?? ''));
+    if (guest && ![guest.name, guest.uuid].includes(name)) correctRoute('guests', guest.name, tab ?? '');
   }, [guest?.name]);
   return guest;
 }
@@ -63,13 +64,23 @@ async function detailsOf(uuid, isAdmin, signal) {
   return { ...details, next: preview?.next ?? details.spec };
 }
 
+// Missing asks anew before it says so, because the page's status may be older than the guest.
+function Missing({ name }) {
+  const { value: guests, error } = usePoll(currentGuests, 2000, []);
+  const isMissing = error || guests?.every(guest => guest.name !== name);
+  return isMissing && html`<${Empty}><h1>${t.noSuchGuest(name)}</h1><a href=${to()}>${t.backToPair}</a><//>`;
+}
+
 export function Guest({ pair, may, name, tab }) {
   const brief = useGuest(pair.status.vms, name, tab);
   const details = usePoll(brief && (signal => detailsOf(brief.uuid, may('administer'), signal)), 10000,
-    [changes.use(), brief?.uuid, JSON.stringify(brief?.pending)]).value;
+    [changes.use(), brief?.uuid, brief?.hardware_revision, JSON.stringify(brief?.pending)]).value;
   const { spec, next: nextSpec, disks } = details?.uuid === brief?.uuid && details || {};
-  if (!brief) return html`<${Empty}><h1>${t.noSuchGuest(name)}</h1><a href=${to()}>${t.backToPair}</a><//>`;
-  const guest = { ...brief, disks: brief.disks?.map(disk => ({ ...disks?.find(one => one.path === disk.path), ...disk })) }; // a list has no sizes
+  if (!brief) return html`<${Missing} name=${name} />`;
+  const guest = {
+    ...brief, hardware_revision: details?.hardware_revision, // that of the spec which the page shows
+    disks: brief.disks?.map(disk => ({ ...disks?.find(one => one.path === disk.path), ...disk })), // a list has no sizes
+  };
   const [previous, next] = neighboursOf(brief, pair.status.vms, listing.get());
   const tabs = Object.keys(parts)
     .filter(one => ({ screen: may('operate') && spec?.display === 'vnc', serial: may('operate'), settings: may('administer') })[one] ?? true);

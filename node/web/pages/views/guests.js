@@ -2,16 +2,18 @@
 import { html, useState } from '../lib/ui.js';
 import { call, ofGuest } from '../lib/api.js';
 import { commandLine, withoutEmpty } from '../lib/command.js';
+import { sentence } from '../lib/format.js';
 import { labelsOf, listed, listing, partnerOf } from '../lib/guests.js';
 import { carryOut, run } from '../lib/jobs.js';
 import { useVitals } from '../lib/load.js';
 import { acceptsGuests, coverOf, isProtected, toneOf } from '../lib/pair.js';
 import { warningOf } from '../lib/power.js';
+import { migrationOutcome, snapshotOutcome } from '../lib/results.js';
 import { to } from '../lib/route.js';
 import { backupText, loadText, unknown, uptimeText } from '../lib/vitals.js';
 import { Badge, Empty, Field } from '../parts/bits.js';
 import { ask } from '../parts/dialog.js';
-import { choices } from '../parts/operate.js';
+import { choices, expectUnchanged } from '../parts/operate.js';
 import { t } from '../words.js';
 import { summary } from '../words/guest.js';
 
@@ -22,40 +24,46 @@ const power = verb => ({
   work: guest => call('POST', ofGuest(guest.uuid, verb)),
 });
 
-const isKnown = guest => guest.state !== 'unknown';
-
-const actionsFor = hosts => [
+export const actionsFor = hosts => [
   ...['start', 'stop', 'reboot', 'kill'].map(power),
   { label: t.move, textFor: () => t.moveText, fits: allows('migrate'), atOnce: 1, command: 'migrate',
     fields: html`<${Field} label=${t.destination} name="to" options=${{ '': t.bestHost, ...choices(hosts) }} />`,
-    work: (guest, options, signal) => options.to !== guest.owner && carryOut(ofGuest(guest.uuid, 'migrate'), withoutEmpty(options), signal, () => {}) },
-  { label: t.takeSnapshot, fits: isKnown, atOnce: 1, command: 'snapshot create',
-    work: (guest, _, signal) => carryOut(ofGuest(guest.uuid, 'snapshots'), {}, signal, () => {}) },
+    work: async (guest, options, signal) => options.to === guest.owner ? { text: t.isThere(guest.owner) }
+      : migrationOutcome(await carryOut(ofGuest(guest.uuid, 'migrate'), withoutEmpty(options), signal, () => {})) },
+  { label: t.takeSnapshot, fits: guest => !guest.refusals?.capture, atOnce: 1, command: 'snapshot create',
+    work: async (guest, _, signal) => {
+      const last = await carryOut(ofGuest(guest.uuid, 'snapshots'), {}, signal, () => {});
+      return { ...snapshotOutcome(last), warnings: last.warnings };
+    } },
 ];
 
-// applyTo runs an action as one job. One guest's failure does not spare the others.
-async function applyTo(guests, { label, textFor, danger, fields, command, atOnce, work }) {
+// applyTo runs an action as one job. One guest's failure does not spare the others. A guest that has changed
+// since the dialog was opened is left alone.
+export async function applyTo(guests, { label, textFor, danger, fields, command, atOnce, work }) {
   const title = t.forGuests(label, guests.length);
   const options = await ask({
     title, text: textFor?.(guests), danger, fields, verb: label,
     command: flags => guests.map(guest => commandLine(command, [guest.name], flags)).join('\n'),
   });
   if (!options) return;
-  run({ title, cancellable: true, progress: 0 }, async (tell, signal) => {
-    const queue = [...guests], failures = [];
+  await run({ title, cancellable: true, progress: 0 }, async (tell, signal) => {
+    const queue = [...guests], failures = [], lines = [];
     let done = 0;
     await Promise.all(Array.from({ length: atOnce }, async () => {
       for (let guest; !signal.aborted && (guest = queue.shift());) {
         try {
-          tell({ warnings: (await work(guest, options, signal)).warnings });
+          const { text, warnings } = await work(await expectUnchanged(guest), options, signal);
+          if (text) lines.push(`${guest.name}: ${text}`);
+          tell({ warnings, lines });
         } catch (error) {
-          failures.push(`${guest.name}: ${error.message}. ${error.hint ?? ''}`);
+          failures.push(`${guest.name}: ${sentence(error.message)} ${error.hint ?? ''}`);
         }
         tell({ progress: ++done / guests.length, text: t.partOf(done, guests.length) });
       }
     }));
     signal.throwIfAborted();
     if (failures.length) throw Object.assign(new Error(t.someFailed(failures.length, guests.length)), { hint: failures.join(' ') });
+    return { stays: lines.length > 0 };
   });
 }
 

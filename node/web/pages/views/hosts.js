@@ -12,8 +12,11 @@ import { Card, choices, Item, operate, useList } from '../parts/operate.js';
 import { links } from '../parts/incident.js';
 import { t } from '../words.js';
 
-const setMaintenance = (node, on) => operate({
-  title: on ? t.drainNamed(node) : t.returnNamed(node), text: on ? t.drainText : t.returnText, verb: on ? t.startMaintenance : t.endMaintenance,
+export const drainText = guests =>
+  [t.drainText, ...guests.filter(guest => guest.run && guest.refusals?.migrate).map(guest => t.cannotMigrate(guest.name, guest.refusals.migrate))].join(' ');
+
+const setMaintenance = (node, on, guests) => operate({
+  title: on ? t.drainNamed(node) : t.returnNamed(node), text: on ? drainText(guests) : t.returnText, verb: on ? t.startMaintenance : t.endMaintenance,
   command: () => commandLine('node maintenance', [on ? 'on' : 'off'], { node }),
   work: async (_, tell) => {
     tell({ detached: true });
@@ -24,12 +27,13 @@ const setMaintenance = (node, on) => operate({
 
 function Host({ host, pair, may }) {
   const drained = host.state === 'maintenance', about = host.name === pair.self ? pair.status.node : host;
+  const guests = pair.status.vms.filter(guest => guest.owner === host.name);
   return html`<${Card} title=${host.name}
-    actions=${[may('operate') && host.reachable && [drained ? t.endMaintenance : t.startMaintenance, () => setMaintenance(host.name, !drained)]]}>
+    actions=${[may('operate') && host.reachable && [drained ? t.endMaintenance : t.startMaintenance, () => setMaintenance(host.name, !drained, guests)]]}>
     <${List} rows=${[
       [t.state, html`<${Badge} tone=${!host.reachable ? 'bad' : drained ? 'warn' : 'good'}>${!host.reachable ? t.silent : drained ? t.maintenance : t.up}<//>`],
       [t.addresses, (host.paths?.map(path => path.addr) ?? [host.addr]).join(', ')],
-      [t.guests, links(pair.status.vms.filter(guest => guest.owner === host.name))],
+      [t.guests, links(guests)],
       [t.machine, host.cpus && t.size(host.cpus, bytes(host.memory_bytes))], ['vmctl', about.version], ['QEMU', about.qemu],
       [t.certificate, about.console && t.ends(moment(about.console.certificate_expires))],
     ]} />

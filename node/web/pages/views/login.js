@@ -19,7 +19,7 @@ function DeviceLogin({ prompt, enter, end }) {
     <button type="button" onClick=${() => end()}>${t.cancel}</button>`;
 }
 
-export function Login({ enter, failure }) {
+export function Login({ enter, failure, notice }) {
   const [attempt, setAttempt] = useState({ error: failure }), [methods, setMethods] = useState({});
   const [needsCode, setNeedsCode] = useState(false), [prompt, setPrompt] = useState(), form = useRef();
   useEffect(() => {
@@ -45,6 +45,7 @@ export function Login({ enter, failure }) {
   return html`<main class="login">
     <form class="card stack" ref=${form} onSubmit=${submitted(logIn)}>
       <h1 class="brand"><img src="icon.svg" alt="" />vmctl</h1>
+      ${notice && html`<p class="note warn">${notice}</p>`}
       ${prompt ? html`<${DeviceLogin} ...${{ prompt, enter, end }} />` : html`
         <${Field} label=${t.name} name="name" autocomplete="username" required autofocus />
         <${Field} label=${t.password} name="secret" type="password" autocomplete="current-password" required />

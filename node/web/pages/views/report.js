@@ -67,7 +67,7 @@ function Guests({ report }) {
  * The seconds end at the last contact with the failed host, and the guest may have run on after that.
  * @param {Failover} failover
  */
-const lossText = ({ lost, lost_seconds: lostSeconds }) => lostSeconds ? words.lostLast(seconds(lostSeconds)) : words.losses[lost] ?? lost;
+const lossText = ({ lost, lost_seconds: lostSeconds = 0 }) => lost === 'checkpoint' ? words.lostLast(seconds(lostSeconds)) : words.losses[lost] ?? lost;
 
 /** @param {{ guests: GuestReport[] }} props */
 function Failovers({ guests }) {

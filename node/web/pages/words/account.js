@@ -17,6 +17,8 @@ export const account = {
   codesText: 'Keep them apart from the phone. They are shown only once, and each replaces the app for one login.',
   logInAgain: 'The sessions of this user have ended. Wait for the app’s next code before you log in.',
   stored: 'I have stored this',
+  secretWaits: (/** @type {string} */ name) =>
+    `The session has ended before a secret was stored. Log in here as ${name} to see it again. A reload or another user’s login discards it.`,
 
   changePassword: 'Change the password',
   passwordText: 'All your sessions end, and you log in again with the new password.',
@@ -25,5 +27,6 @@ export const account = {
   repeatPassword: 'New password, again',
   passwordsDiffer: 'The two passwords differ.',
   keepsPassword: 'At least 12 characters. Leave empty to keep the password.',
+  neverExpires: 'Remove the expiry',
   endsSessions: 'A new password or role ends the sessions of this user.',
 };

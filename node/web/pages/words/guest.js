@@ -1,6 +1,9 @@
 // The text of a guest's summary, and of the forms that rehearse and repair its failures.
 
 export const summary = {
+  dropsReplica: 'The replica is deleted. To protect the guest again, all of its disks must be copied anew.',
+  keepsFile: 'Its file stays on the host, unless you delete its data.',
+  notRemovable: 'It cannot be unplugged while the guest runs. Shut the guest down first.',
   tab: 'Summary',
   address: 'Address',
   uptime: 'Uptime',
@@ -45,6 +48,7 @@ export const diverged = {
   incomplete: 'may hold lost writes',
   export: 'Export',
   exportTitle: 'Export the diverged disks',
+  directoryHint: 'An absolute path with room for the disks, such as /mnt/nas/export.',
   directory: (/** @type {string} */ node) => `Directory on ${node}`,
   exported: (/** @type {string[]} */ files) => `Written: ${files.join(', ')}`,
   inexact: 'The images are not exact: the blocks that were not saved have newer contents, or zeroes. Check their file systems.',

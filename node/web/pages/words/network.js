@@ -1,6 +1,9 @@
 // The words of a guest's NICs and firewall.
 
 export const network = {
+  partOf: (/** @type {string} */ part, /** @type {string} */ guest) => `${part} of ${guest}`,
+  chooseBridge: 'Choose one',
+  none: 'The guest will have no network.',
   needsName: 'Name the bridge or the network.',
   trunk: 'Tagged VLANs', trunkHint: 'Such as 20+30, or all. Empty means none.',
   sources: 'Allowed source addresses', sourcesHint: 'Such as 10.0.0.5 or 10.0.1.0/24. Empty means any.',

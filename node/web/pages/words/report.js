@@ -29,7 +29,7 @@ export const report = {
   causes: { failure: 'Failure', manual: 'Promoted by hand', drill: 'Drill' },
   /** @type {Record<string, string>} */
   losses: {
-    nothing: 'Nothing', checkpoint: 'Any work since its last checkpoint', memory: 'Its memory, but no flushed write',
+    nothing: 'Nothing', memory: 'Its memory, but no flushed write',
     writes: 'Its memory, and perhaps writes', unknown: 'Unknown',
   },
   lostLast: (/** @type {string} */ time) => `At least its last ${time}`,

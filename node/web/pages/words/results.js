@@ -36,6 +36,7 @@ export const results = {
   notRunning: (/** @type {string} */ name, /** @type {string} */ state) => `${name} is ${state} on its new host.`,
   staysStopped: (/** @type {string} */ name, /** @type {string} */ reason) => `${name} is stopped, and stays: ${reason}.`,
   away: (/** @type {string} */ names) => `Still on other hosts: ${names}.`,
+  staysInMaintenance: (/** @type {string} */ node) => `${node} is in maintenance now, but must not be switched off.`,
   turnedOff: (/** @type {string} */ node) => `The maintenance of ${node} was ended during the drain. Do not switch it off.`,
 };
 
@@ -53,7 +54,8 @@ export const targets = {
   acceptLoss: 'Accept loss: give up missing backups, so that the target can be pruned again',
   nextRun: (/** @type {string} */ time) => `next on ${time}`,
   ofRemoved: (/** @type {string} */ name) => `${name} (removed)`,
-  theSchedule: 'the schedule',
+  choose: 'Choose one',
+  zoneHint: 'Times are in the hosts’ time zone.',
   keepHint: 'With no count, all backups are kept. -1 keeps all of a period.',
   quiesced: 'file systems frozen',
   notQuiesced: 'file systems never frozen',
@@ -71,9 +73,11 @@ export const stored = {
   expires: (/** @type {string} */ time) => `expires on ${time}`,
   acceptLoss: 'Accept loss: write zeroes where no copy is intact',
 
+  revertsHardware: 'So is its hardware: a disk that was added since is removed.',
   resumes: 'It loses its present state, and resumes from the stored memory.',
   reboots: 'It is powered off without a shutdown, and boots from the stored disks.',
   boots: 'It boots from the stored disks.',
+  onlyAsNew: (/** @type {string} */ name, /** @type {string} */ reason) => `${name} itself cannot be restored: ${reason}.`,
   asNewGuest: (/** @type {string} */ time) => `A new guest is created from the backup of ${time}.`,
   staysStopped: 'It stays stopped until you start it.',
 };
