@@ -15,6 +15,7 @@ import (
 	"vmctl/snapshot"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/host"
 	"vmctl/vm/specs"
@@ -93,6 +94,8 @@ type localNode struct {
 	runner      *run.Runner
 	replication *replication.Service
 	state       state.NodeDeps
+
+	sharedBlocks disk.SharedBlocks
 }
 
 // NewManager returns an empty Manager. Call Load to populate it.

@@ -32,7 +32,7 @@ func (m *Monitor) Run(ctx context.Context) {
 
 // WatchHardware watches the host's memory, free space and drives until ctx is done.
 func (m *Monitor) WatchHardware(ctx context.Context) {
-	runAll(ctx, m.watchMemory, m.watchSpace, m.watchArrays, m.watchDrives)
+	runAll(ctx, m.watchMemory, m.watchSpace, m.Guests.CountSharedBlocks, m.watchArrays, m.watchDrives)
 }
 
 func runAll(ctx context.Context, watches ...func(context.Context)) {

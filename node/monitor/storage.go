@@ -62,15 +62,29 @@ func (m *Monitor) watchSpace(ctx context.Context) {
 	task.Every(ctx, spaceCheckInterval, func() {
 		var texts []string
 		for _, space := range disk.SpaceByFileSystem(ctx, m.diskDirectories(), spaceCheckInterval) { // writers to a failed directory report its error
-			dir, free, total := space.Dir, space.Free, space.Total
-			if low[dir] = isSpaceLow(free, total, low[dir]); low[dir] {
-				texts = append(texts, fmt.Sprintf("only %v of %v are free at %s",
-					specs.Size(free)/specs.MiB*specs.MiB, specs.Size(total)/specs.MiB*specs.MiB, dir))
+			shortage := spaceShortage(space, m.Guests.OwedBytes(space.Dir), low[space.Dir])
+			low[space.Dir] = shortage != ""
+			if shortage != "" {
+				texts = append(texts, shortage)
 			}
 		}
 		text := strings.Join(texts, ", and ") + ". When it is full, guests that write are paused, and replicas on this node become outdated"
 		m.Alarms.RaiseOrClear(alarmDiskLow, "", len(texts) > 0, text)
 	})
+}
+
+// spaceShortage describes a file system that is low on space, or returns "". The bytes that disks owe for shared blocks count as taken.
+func spaceShortage(space disk.DirSpace, owed int64, wasLow bool) string {
+	if !isSpaceLow(space.Free-owed, space.Total, wasLow) {
+		return ""
+	}
+
+	inMiB := func(bytes int64) specs.Size { return specs.Size(bytes) / specs.MiB * specs.MiB }
+	if inMiB(owed) == 0 {
+		return fmt.Sprintf("only %v of %v are free at %s", inMiB(space.Free), inMiB(space.Total), space.Dir)
+	}
+	return fmt.Sprintf("%v of %v are free at %s, but disks need %v to overwrite the blocks that they share",
+		inMiB(space.Free), inMiB(space.Total), space.Dir, inMiB(owed))
 }
 
 // diskDirectories returns the directories that hold guest disks:

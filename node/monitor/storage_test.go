@@ -1,6 +1,11 @@
 package monitor
 
-import "testing"
+import (
+	"strings"
+	"testing"
+
+	"vmctl/vm/disk"
+)
 
 func TestIsSpaceLow(t *testing.T) {
 	const gib = 1 << 30
@@ -20,5 +25,16 @@ func TestIsSpaceLow(t *testing.T) {
 		if low := isSpaceLow(c.free, c.total, c.was); low != c.low {
 			t.Errorf("%d of %d bytes free, previously low %t: got low %t", c.free, c.total, c.was, low)
 		}
+	}
+}
+
+func TestSharedBlocksCountAsTaken(t *testing.T) {
+	const gib = 1 << 30
+	space := disk.DirSpace{Dir: "/pool", Free: 50 * gib, Total: 100 * gib}
+	if text := spaceShortage(space, 40*gib, false); text != "" {
+		t.Errorf("with 10 GiB to spare: %q", text)
+	}
+	if text := spaceShortage(space, 46*gib, false); !strings.Contains(text, "50GiB of 100GiB are free at /pool, but disks need 46GiB") {
+		t.Errorf("with 4 GiB to spare: %q", text)
 	}
 }

@@ -21,6 +21,9 @@ type Status struct {
 	Total    int64  `msgpack:"total"`
 	Problem  string `msgpack:"problem,omitempty"` // why the pool is unavailable, or ""
 
+	// Owed is the part of Free that disks need to overwrite the blocks that they share. Only a node's advertisement has it.
+	Owed int64 `msgpack:"owed,omitempty"`
+
 	Granularity int64  `msgpack:"granularity,omitempty"` // if not 0, every disk's size must be a multiple
 	InMemory    bool   `msgpack:"in_memory,omitempty"`   // the pool is on a tmpfs
 	IsEncrypted bool   `msgpack:"encrypted,omitempty"`   // false also if vmctl cannot tell

@@ -5,17 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	"vmctl/node/records"
 	"vmctl/node/replication/undo"
-	"vmctl/store/sparse"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
@@ -174,10 +170,7 @@ func reflinkOrCopy(ctx context.Context, base string, image *os.File, size int64,
 	}
 	defer source.Close()
 
-	err = cloneInSteps(ctx, source, progress, func(off, length int64) error {
-		step := unix.FileCloneRange{Src_fd: int64(source.Fd()), Src_offset: uint64(off), Src_length: uint64(length), Dest_offset: uint64(off)}
-		return unix.IoctlFileCloneRange(int(image.Fd()), &step)
-	})
+	_, err = disk.Reflink(ctx, source, image, size, progress)
 	if err == nil || ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -187,35 +180,4 @@ func reflinkOrCopy(ctx context.Context, base string, image *os.File, size int64,
 		return err
 	}
 	return disk.CopySparse(ctx, base, image, size, progress)
-}
-
-// cloneStep bounds one reflink. The kernel keeps all writers out of the source meanwhile, be it replication or a guest that has just
-// failed over, and needs minutes for a large file with many extents.
-const cloneStep = 32 << 20
-
-// cloneInSteps calls clone for each step of source that has data.
-func cloneInSteps(ctx context.Context, source *os.File, progress func(done, total int64), clone func(off, length int64) error) error {
-	size, err := source.Seek(0, io.SeekEnd)
-	if err != nil {
-		return err
-	}
-
-	for off := int64(0); ctx.Err() == nil; off += cloneStep {
-		data, err := sparse.NextData(int(source.Fd()), off)
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-
-		off = data - data%cloneStep
-		length := min(cloneStep, size-off)
-		err = clone(off, length)
-		if err != nil {
-			return err
-		}
-		progress(off+length, size)
-	}
-	return context.Cause(ctx)
 }

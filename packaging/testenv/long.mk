@@ -34,7 +34,7 @@ newer-qemu: deps
 	@$(ALONE) packaging/newerqemu/unpack.sh "$(NEWER)"
 
 .PHONY: unit-long
-unit-long: PACKAGES += btrfs-progs lintian gnupg apt-utils createrepo-c dnf glewlwyd sqlite3
+unit-long: PACKAGES += btrfs-progs xfsprogs lintian gnupg apt-utils createrepo-c dnf glewlwyd sqlite3
 unit-long: prometheus s3 newer-qemu ## slow unit tests, and backups to a real S3 server
 	$(RACETEST) -tags long -p 2 $(call tagged,$(call without,./...,$(PURE) $(E2E)))
 

@@ -37,6 +37,11 @@ func (f FileSystem) IsLocal() bool {
 	return false
 }
 
+// ReportsSharedBlocks reports whether files can share blocks, and FIEMAP tells which. ZFS and NFS may share them without telling.
+func (f FileSystem) ReportsSharedBlocks() bool {
+	return uint32(f.Type) == unix.XFS_SUPER_MAGIC || uint32(f.Type) == unix.BTRFS_SUPER_MAGIC
+}
+
 // Statfs describes the file system that holds path. An error is the bare errno, without the path.
 func Statfs(path string) (FileSystem, error) {
 	var stat unix.Statfs_t

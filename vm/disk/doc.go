@@ -10,6 +10,9 @@
 //   - Creating a disk never overwrites an existing file.
 //   - qemu-img is always given the format. Only QEMUImg.Info, which just reads, probes it.
 //
+// Contents copies raw data without a tool, and shares its blocks where the file system can. A shared block needs space when it is
+// overwritten, so SharedBlocks counts them.
+//
 // # Volumes and devices
 //
 // A path can also name an RBD image (RBDPool), an LVM thin volume (ThinPool) or a block device of the

@@ -92,9 +92,37 @@ func (i Image) CopyTo(ctx context.Context, tool QEMUImg, options CreateOptions) 
 	}
 	options.Size = max(options.Size, i.Size)
 	options.WriteContents = func(ctx context.Context, path string) error {
+		if i.Format == "raw" && options.Format == "raw" && IsLocalFile(ctx, i.source.Path) {
+			return i.copyRaw(ctx, path, !options.Preallocate)
+		}
 		return UntrustedImageConverter{Path: tool.Path}.Convert(ctx, i.source, path, options.Format, func(float64) {})
 	}
 	return tool.Create(ctx, options)
+}
+
+// copyRaw needs no sandbox, because it parses nothing.
+func (i Image) copyRaw(ctx context.Context, path string, mayShare bool) error {
+	checkUnwritten := WatchForWriters(i.source.Path)
+	if err := checkUnwritten(); err != nil {
+		return err
+	}
+	file, err := i.source.open()
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+
+	contents, err := FileContents(file, i.Size)
+	if err != nil {
+		return err
+	}
+	if !mayShare {
+		contents.File = nil
+	}
+	if err := contents.CopyTo(ctx, path, func(int64) {}); err != nil {
+		return err
+	}
+	return checkUnwritten()
 }
 
 // hostFiles is a BackingAndExtentResolver that lets a local image refer to the regular files that pass

@@ -60,7 +60,7 @@ func (s *Service) promotionReserve(ctx context.Context, st standing, offer offsi
 	}
 
 	sharesSpace := s.poolsSharingSpaceWith(ctx, own.dir)
-	roomWithoutHistory := free - snapshot.ReservedFreeBytes(total)
+	roomWithoutHistory := free - s.Guests.OwedBytes(own.dir) - snapshot.ReservedFreeBytes(total)
 	var needs []need
 	for _, other := range all {
 		if other.source == nil || other.source.Node != s.Node {

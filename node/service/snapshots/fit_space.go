@@ -71,7 +71,7 @@ func (f *FitChecker) checkSpace(ctx context.Context, verb string, demand spaceDe
 		return nil // the pool works, and only its statistics are missing, as can happen with Ceph
 	}
 
-	room := free - snapshot.ReservedFreeBytes(total)
+	room := free - f.Guests.OwedBytesNow(ctx, demand.dir) - snapshot.ReservedFreeBytes(total)
 	for _, a := range arrivals {
 		room += freedBytes(ctx, a.Replaces, demand.dir)
 	}

@@ -186,7 +186,7 @@ func (s *Service) ReplicaSpace(node, name string) (space admission.FreeDiskSpace
 	case status.Problem != "":
 		return space, name, api.Errorf(api.Conflict, "pool %s is unavailable on node %s: %s", status.Name, node, status.Problem)
 	}
-	return admission.FreeDiskSpace{Node: PoolLabel(status.Name, node), Free: status.Free}, status.Name, nil
+	return admission.FreeDiskSpace{Node: PoolLabel(status.Name, node), Free: max(status.Free-status.Owed, 0)}, status.Name, nil
 }
 
 // PoolLabel names a pool of a node in messages about free space.

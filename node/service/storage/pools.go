@@ -237,11 +237,23 @@ func (s *Service) DiskWarnings(g *guest.Guest, diskName string) (warnings []stri
 
 // Advertise adds this host's pools and free space to the node's info.
 func (s *Service) Advertise(info *cluster.NodeInfo) {
-	info.Pools, info.ReplicaPools = s.pools.Statuses(), s.replicaPools()
+	info.Pools, info.ReplicaPools = s.withOwedBytes(s.pools.Statuses()), s.replicaPools()
 	info.IsStateEncrypted = s.pools.IsStateEncrypted()
-	if free, err := s.Space.UnreservedBytes(s.StateDir); err == nil {
+	if free, err := s.Space.advertisedBytes(); err == nil {
 		info.FreeDiskBytes, info.OvercommittedBytes = free, s.Space.OvercommittedBytes()
 	}
+}
+
+// withOwedBytes lets the other nodes allow for shared blocks when they admit a replica.
+func (s *Service) withOwedBytes(statuses pool.Statuses) pool.Statuses {
+	statuses = slices.Clone(statuses)
+	for i, status := range statuses {
+		dir, isDir := strings.CutPrefix(status.Location, "dir:")
+		if isDir && status.Problem == "" {
+			statuses[i].Owed = s.Guests.OwedBytes(dir)
+		}
+	}
+	return statuses
 }
 
 // LocalPools describes this node's pools, as of their last check.

@@ -17,7 +17,7 @@ import (
 	"vmctl/vm/disk"
 )
 
-// SpaceTracker tracks this host's free space for guest disks, net of reservations.
+// SpaceTracker tracks this host's free space for guest disks, net of reservations and of what shared blocks still need.
 type SpaceTracker struct {
 	base service.Base
 
@@ -32,25 +32,34 @@ type spaceReservation struct {
 	used  func() int64
 }
 
-// UnreservedBytes returns the unreserved free bytes on the file system that contains path.
+// UnreservedBytes returns the free bytes that a new disk may take on the file system that contains path.
 func (s *SpaceTracker) UnreservedBytes(path string) (int64, error) {
-	left, err := s.unreserved(path)
-	return max(left, 0), err
+	owed := s.base.Guests.OwedBytesNow(context.Background(), path)
+	left, _, err := s.unreserved(path)
+	return max(left-owed, 0), err
 }
 
-// OvercommittedBytes returns by how many bytes the reservations exceed the free space in the state
+// advertisedBytes is UnreservedBytes for the state directory, without reading any disk.
+func (s *SpaceTracker) advertisedBytes() (int64, error) {
+	left, _, err := s.unreserved(s.base.StateDir)
+	return max(left-s.base.Guests.OwedBytes(s.base.StateDir), 0), err
+}
+
+// OvercommittedBytes returns by how many bytes the reservations exceed the space that is left for them in the state
 // directory.
 func (s *SpaceTracker) OvercommittedBytes() int64 {
-	left, err := s.unreserved(s.base.StateDir)
+	left, reserved, err := s.unreserved(s.base.StateDir)
 	if err != nil {
 		return 0
 	}
-	return max(-left, 0)
+	short := s.base.Guests.OwedBytes(s.base.StateDir) - left
+	return min(max(short, 0), reserved)
 }
 
-func (s *SpaceTracker) unreserved(path string) (int64, error) {
+func (s *SpaceTracker) unreserved(path string) (left, reserved int64, _ error) {
 	free, err := disk.FreeSpace(path)
-	return free - admission.ReservedBytes(s.reservationsOn(path)), err
+	reserved = admission.ReservedBytes(s.reservationsOn(path))
+	return free - reserved, reserved, err
 }
 
 // Reserve reserves bytes on the file system of dir until release is called. writtenBytes returns
@@ -122,12 +131,12 @@ func replicaUsage(g *guest.Guest, local records.LocalState) (bytes int64) {
 	return bytes
 }
 
-// dirUsage returns the bytes allocated to the files under dir.
+// dirUsage returns the bytes allocated to the files under dir alone.
 func dirUsage(dir string) (bytes int64) {
 	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		var stat syscall.Stat_t
 		if err == nil && syscall.Lstat(path, &stat) == nil {
-			bytes += stat.Blocks * 512
+			bytes += stat.Blocks*512 - sharedBytes(path)
 		}
 		return nil // the file may have been deleted meanwhile
 	})
@@ -137,5 +146,12 @@ func dirUsage(dir string) (bytes int64) {
 // WrittenBytes returns the space that a disk file occupies, also while it is being created.
 func WrittenBytes(path string) int64 {
 	allocated, _ := disk.AllocatedBytes(path) // 0 until the file has its final name
-	return allocated + disk.BytesAllocatedDuringCreate(path)
+	return allocated - sharedBytes(path) + disk.BytesAllocatedDuringCreate(path)
+}
+
+// sharedBytes have taken nothing of a reservation.
+func sharedBytes(path string) int64 {
+	ctx, cancel := context.WithTimeout(context.Background(), reservationStatTimeout)
+	defer cancel()
+	return disk.SharedBytes(ctx, path)
 }

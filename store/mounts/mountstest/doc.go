@@ -1,0 +1,2 @@
+// Package mountstest mounts file systems for tests.
+package mountstest
