@@ -66,6 +66,8 @@ type PutRequest struct {
 	MemoryBaseSnapshotID string
 	DeviceState          []byte
 	BootFiles            map[string]string // file paths by part name
+	// IsResumable keeps what a failed Put has written, so that the next one can reuse it.
+	IsResumable bool
 }
 
 // progressInterval is the time between two progress reports.
@@ -80,7 +82,7 @@ func (s *Store) Put(ctx context.Context, request PutRequest, progress func(read 
 	if err != nil {
 		return created, err
 	}
-	defer func() { err = errors.Join(err, w.Abort()) }()
+	defer func() { err = errors.Join(err, abort(w, request.IsResumable, err)) }()
 	defer startProgress(func() { progress(w.BytesRead()) })()
 	if err := s.setMemoryBase(ctx, w, request); err != nil {
 		return created, err
@@ -104,6 +106,14 @@ func (s *Store) Put(ctx context.Context, request PutRequest, progress func(read 
 		return created, err
 	}
 	return FromRepositorySnapshot(stored)
+}
+
+// abort ends a writer that has not committed. In a full repository it keeps nothing, because other writers may need the space.
+func abort(w *repository.SnapshotWriter, isResumable bool, cause error) error {
+	if isResumable && !errors.Is(cause, repository.ErrFull) {
+		return w.AbortKeepingPacks()
+	}
+	return w.Abort()
 }
 
 // inheritedSize returns the data size of a recovery point's base, or 0 if it must be measured. That reads the allocation map of whole
@@ -331,13 +341,7 @@ func (s *Store) copy(
 	if err != nil {
 		return created, nil, err
 	}
-	defer func() {
-		end := w.AbortKeepingPacks
-		if errors.Is(err, repository.ErrFull) { // remove the partial copy, because other writers may need the space
-			end = w.Abort
-		}
-		err = errors.Join(err, end())
-	}()
+	defer func() { err = errors.Join(err, abort(w, true, err)) }()
 	stopProgress := sync.OnceFunc(startProgress(func() { progress(w.BytesRead()) }))
 	defer stopProgress()
 	for _, part := range stored.Parts {

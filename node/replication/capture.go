@@ -20,6 +20,7 @@ import (
 	"vmctl/snapshot"
 	"vmctl/store/sparse"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 	"vmctl/vm/memory"
 	"vmctl/vm/nbd"
 	"vmctl/vm/scratch"
@@ -226,6 +227,15 @@ func (i *SnapshotCapture) WaitUntilInvalid(ctx context.Context) error {
 		return nil
 	}
 	return ErrGuestNoLongerStopped
+}
+
+// IsLive reports whether the guest was captured while it had a QEMU.
+func (i *SnapshotCapture) IsLive() bool { return i.machine != nil }
+
+// IsOpenInQEMU reports whether the captured QEMU uses a file. A disk's path may have been given to another one since its start.
+func (i *SnapshotCapture) IsOpenInQEMU(file *os.File) bool {
+	info, err := file.Stat()
+	return err == nil && i.IsLive() && len(disk.Descriptors(i.machine.Guard().QEMUPID(), info)) > 0
 }
 
 // OpenDisk opens the captured content of the disk with the given index.

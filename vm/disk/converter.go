@@ -278,16 +278,3 @@ func (p *progressParser) Write(output []byte) (int, error) {
 	p.rest = append([]byte(nil), p.rest[max(0, len(p.rest)-64):]...)
 	return len(output), nil
 }
-
-// CopyFromNBD writes the contents of the NBD export at socket to a new image at targetPath,
-// replacing any existing file.
-func (t UntrustedImageConverter) CopyFromNBD(ctx context.Context, socket, targetFormat, targetPath string, onProgress func(fraction float64)) error {
-	export := map[string]any{"driver": "nbd", "server": map[string]string{"type": "unix", "path": socket}}
-	name, err := json.Marshal(map[string]any{"driver": "raw", "file": export})
-	if err != nil {
-		return err
-	}
-	access := sandbox.Access{Write: []string{targetPath}, Sockets: []string{socket}}
-	_, err = t.runLimited(ctx, nil, access, &progressParser{onProgress: onProgress}, "convert", "-p", "-O", targetFormat, "json:"+string(name), targetPath)
-	return err
-}

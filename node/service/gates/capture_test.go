@@ -86,7 +86,10 @@ func TestCapturingDisks(t *testing.T) {
 	pausedOnSchedule.except = unattended.except
 
 	gate[*captureScene]{
-		primitives: []string{"ActivateAtomically", "captureLive", "CaptureLive", "OpenCheckpointView", "SnapshotReplica", "TakeSnapshot", "TakeRecoveryPoint"},
+		primitives: []string{
+			"ActivateAtomically", "captureLive", "CaptureLive", "OpenCheckpointView", "SnapshotReplica", "TakeSnapshot", "TakeRecoveryPoint",
+			"WithCapture",
+		},
 		ways: []way[*captureScene]{
 			{
 				name: "snapshot", take: captureBy("vmctl snapshot create web"),
@@ -101,9 +104,9 @@ func TestCapturingDisks(t *testing.T) {
 				callers: []string{"node/service/backup.Runner.takeLocal", "node/service/backup.Runner.snapshotReplica", takes + "storeReplicaView"},
 			},
 			{name: "schedule", take: captureBySchedule},
-			{name: "clone", take: captureBy("vmctl vm clone web copy"), callers: []string{"node/service/snapshots.Cloner.cloneThroughSnapshot"}},
+			{name: "clone", take: captureBy("vmctl vm clone web copy"), callers: []string{"node/service/snapshots.Cloner.cloneGuest"}},
 			{
-				name: "export", callers: []string{"node/service/transfer.Exporter.withTemporarySnapshot"},
+				name: "export", callers: []string{"node/service/transfer.Exporter.withCapture"},
 				take: func(s *agenttest.Site, scene *captureScene) error {
 					return scene.run(s, "vmctl export web "+filepath.Join(s.T.TempDir(), "web.vmctl"))
 				},

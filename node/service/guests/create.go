@@ -24,6 +24,7 @@ import (
 	"vmctl/node/service/topology"
 	"vmctl/store"
 	"vmctl/vm"
+	"vmctl/vm/disk"
 	"vmctl/vm/sandbox"
 	"vmctl/vm/specs"
 )
@@ -64,6 +65,8 @@ type createOptions struct {
 	// hasDefaultLevel is set if the guest is protected although the user has not asked for that.
 	hasDefaultLevel bool
 	statedNICs      []specs.NIC // as the user gave them; nil for a clone or restore
+	// dataSizes tells, by name, how much the caller is going to write to each blank disk.
+	dataSizes map[string]int64
 }
 
 // complete applies defaults to a spec and validates it. It also returns warnings about those
@@ -295,6 +298,9 @@ func (c *Creator) checkFits(ctx context.Context, n *creation) (err error) {
 	if n.images, err = vm.InspectSourceImages(ctx, n.spec, c.hardware.Host, c.Guests.UsedDiskPaths("")...); err != nil {
 		return service.SpecError(err)
 	}
+	for name, size := range n.dataSizes {
+		n.images[name] = disk.Image{DataSize: size}
+	}
 	for i, d := range n.spec.Disks {
 		n.spec.Disks[i] = c.storage.WithRoundedSize(n.spec.UUID, d, n.images[d.Name].Size)
 		err = checkImageFits(n.spec.Disks[i], n.images[d.Name].Size)
@@ -464,4 +470,11 @@ func (c *Creator) CreateGuestFromExactSpec(ctx context.Context, spec specs.Spec,
 	writeDisks func(context.Context, vm.Layout) error,
 ) (api.VM, error) {
 	return c.create(ctx, spec, createOptions{force: skipAdmission}, writeDisks)
+}
+
+// CreateCopy is like CreateGuestFromExactSpec, and admits and reserves what writeDisks is going to write: dataSizes bytes, by disk.
+func (c *Creator) CreateCopy(ctx context.Context, spec specs.Spec, dataSizes map[string]int64, skipAdmission bool,
+	writeDisks func(context.Context, vm.Layout) error,
+) (api.VM, error) {
+	return c.create(ctx, spec, createOptions{force: skipAdmission, dataSizes: dataSizes}, writeDisks)
 }

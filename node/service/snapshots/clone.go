@@ -3,7 +3,6 @@ package snapshots
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -19,73 +18,8 @@ import (
 	"vmctl/vm/specs"
 )
 
-// TemporaryTTL is the expiry of the snapshot that a clone or an export takes, in case it cannot be removed at the end.
+// TemporaryTTL is the expiry of a snapshot that an operation takes for itself, in case it cannot be removed at the end.
 const TemporaryTTL = 24 * time.Hour
-
-// CloneGuest creates a guest from a temporary snapshot of another guest's disks.
-func (c *Cloner) CloneGuest(ctx context.Context, guestName string, options api.CloneOptions,
-	progress func(api.SnapshotProgress),
-) (work api.SnapshotProgress, err error) {
-	g, err := c.OwnedGuest(guestName)
-	if err != nil {
-		return work, err
-	}
-	if options.Memory {
-		return work, api.Errorf(api.Usage, "clone %s: a clone with a new identity must boot", guestName).
-			WithHint("`vmctl snapshot clone --memory` resumes a copy.")
-	}
-	if _, err := withCloneAddresses(g.Spec(), g.Spec(), options); err != nil {
-		return work, err
-	}
-	if err := errors.Join(c.CheckNewGuestName(options.Name), c.capacity.CheckNodeAcceptsGuests("create", options.Name)); err != nil {
-		return work, err
-	}
-	if err := c.checkDestination(options); err != nil {
-		return work, err
-	}
-
-	err = c.Guests.DoCreation(ctx, operation.Clone, options.Name, func(ctx context.Context, op *guest.Creation) error {
-		work, err = c.cloneThroughSnapshot(ctx, op, g, options, progress)
-		return err
-	})
-	return work, err
-}
-
-func (c *Cloner) cloneThroughSnapshot(ctx context.Context, op *guest.Creation, g *guest.Guest, options api.CloneOptions,
-	progress func(api.SnapshotProgress),
-) (work api.SnapshotProgress, err error) {
-	name := TemporarySnapshotName(op.Stored().Header)
-	op.Params.TemporarySnapshot = name
-	if err := op.Store(); err != nil {
-		return work, err
-	}
-	taken, err := c.snapshots.TakeSnapshot(ctx, g.ID, api.SnapshotOptions{
-		Name: name, Description: "being cloned to " + options.Name,
-		NoMemory: true, ExpiresSeconds: TemporaryTTL.Seconds(), Passing: true,
-	}, progress)
-	if err != nil {
-		return work, err
-	}
-	work, err = c.CloneSnapshot(ctx, g.ID, taken.Result.ID, options, progress)
-	work.Warnings = append(work.Warnings, taken.Warnings...)
-	if failed := c.snapshots.RemoveSnapshot(context.WithoutCancel(ctx), g.ID, taken.Result.ID); failed != nil {
-		work.Warnings = append(work.Warnings, fmt.Sprintf("the temporary snapshot %s stays until it expires: %v", taken.Snapshot, failed))
-	}
-	if source := g.Spec(); source.CloudInit == nil && len(options.IP) > 0 {
-		work.Warnings = append(work.Warnings, fmt.Sprintf("%s has no cloud-init settings: --ip takes effect only if cloud-init is installed in it; "+
-			"otherwise %s keeps its address, host name and SSH host keys", source.Name, options.Name))
-	} else if source.CloudInit == nil && len(source.NICs) > 0 {
-		work.Warnings = append(work.Warnings, fmt.Sprintf("%s has no cloud-init, so the host name, "+
-			"SSH host keys and any static address inside %s are those of %s", source.Name, options.Name, source.Name))
-	}
-	if original := g.Spec().CloudInit; original != nil && original.Gateway != "" {
-		if cloned := original.ForCloneAt(options.IP, options.Gateway, options.DNS); cloned.Gateway == "" && len(cloned.StaticAddresses()) > 0 {
-			work.Warnings = append(work.Warnings, fmt.Sprintf("%s has no gateway, because %s is outside its network; "+
-				"set one with `vmctl vm set %[1]s --gateway`", options.Name, original.Gateway))
-		}
-	}
-	return work, err
-}
 
 // CloneSnapshot creates a new guest from the named snapshot.
 func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string, options api.CloneOptions,
@@ -123,18 +57,10 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)
 	}
-	if spec, err = withCloneAddresses(spec, snap.Spec, options); err != nil {
+	spec, work.Warnings, err = withCloneNetwork(spec, snap.Spec, options)
+	if err != nil {
 		return work, err
 	}
-	for i, nic := range spec.NICs {
-		if options.Memory && (nic.Filter != "" || len(nic.IP) > 0) {
-			spec.NICs[i].Filter, spec.NICs[i].IP = "", nil
-			warning := fmt.Sprintf("nic %d of %s has no filter: until the guest reboots, it sends with the MAC address of %s", i, options.Name, snap.Spec.Name)
-			work.Warnings = append(work.Warnings, warning)
-		}
-	}
-	spec, unfiltered := withCloneFilters(spec, options.IP)
-	work.Warnings = append(work.Warnings, unfiltered...)
 
 	err = c.Guests.DoCreation(ctx, operation.Clone, options.Name, func(ctx context.Context, op *guest.Creation) error {
 		work, err = c.createClone(ctx, op, vmName, snap, spec, options, work, progress)
@@ -147,10 +73,8 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 func (c *Cloner) createClone(ctx context.Context, op *guest.Creation, vmName string, snap storedSnapshot, spec specs.Spec, options api.CloneOptions,
 	work api.SnapshotProgress, progress func(api.SnapshotProgress),
 ) (_ api.SnapshotProgress, err error) {
-	if options.Node != c.Node {
-		op.Params.Destination = options.Node
-	}
-	if op.Params.Starts, op.Params.Force = options.Start, options.Force; options.Memory {
+	c.planClone(op, options)
+	if options.Memory {
 		if snap, err = c.snapshots.fetch(ctx, snap); err != nil {
 			return work, snapshotError("clone "+vmName, err)
 		}
@@ -161,10 +85,25 @@ func (c *Cloner) createClone(ctx context.Context, op *guest.Creation, vmName str
 		return work, snapshotError("clone "+vmName, err)
 	}
 	c.Journal.Record(events.Info, "snapshot-cloned", v.Name, fmt.Sprintf("%s was cloned from snapshot %s of %s", v.Name, snap.Name, snap.Spec.Name))
+	return c.finishClone(ctx, op, v, snap.Spec, options, work, progress)
+}
+
+// planClone notes what is to follow the creation, so that a recovery can do it.
+func (c *Cloner) planClone(op *guest.Creation, options api.CloneOptions) {
+	if options.Node != c.Node {
+		op.Params.Destination = options.Node
+	}
+	op.Params.Starts, op.Params.Force = options.Start, options.Force
+}
+
+// finishClone starts or delivers the new guest v as the options say.
+func (c *Cloner) finishClone(ctx context.Context, op *guest.Creation, v api.VM, original specs.Spec, options api.CloneOptions,
+	work api.SnapshotProgress, progress func(api.SnapshotProgress),
+) (api.SnapshotProgress, error) {
 	work.Warnings = append(work.Warnings, v.Warnings...)
-	for _, nic := range spec.NICs {
+	for _, nic := range original.NICs {
 		if len(nic.Forward) > 0 || nic.Type == specs.NICTap {
-			warning := fmt.Sprintf("%s has the same forwarded ports or taps as %s: only one of them can run at a time", v.Name, snap.Spec.Name)
+			warning := fmt.Sprintf("%s has the same forwarded ports or taps as %s: only one of them can run at a time", v.Name, original.Name)
 			work.Warnings = append(work.Warnings, warning)
 			break
 		}
@@ -190,6 +129,24 @@ func (c *Cloner) createClone(ctx context.Context, op *guest.Creation, vmName str
 	}
 	work.Phase, work.Progress = api.SnapshotDone, 1
 	return work, nil
+}
+
+// withCloneNetwork gives a clone the requested addresses, and filters that suit them.
+func withCloneNetwork(clone, original specs.Spec, options api.CloneOptions) (_ specs.Spec, warnings []string, err error) {
+	clone, err = withCloneAddresses(clone, original, options)
+	if err != nil {
+		return clone, nil, err
+	}
+
+	for i, nic := range clone.NICs {
+		if options.Memory && (nic.Filter != "" || len(nic.IP) > 0) {
+			clone.NICs[i].Filter, clone.NICs[i].IP = "", nil
+			warning := fmt.Sprintf("nic %d of %s has no filter: until the guest reboots, it sends with the MAC address of %s", i, options.Name, original.Name)
+			warnings = append(warnings, warning)
+		}
+	}
+	clone, unfiltered := withCloneFilters(clone, options.IP)
+	return clone, append(warnings, unfiltered...), nil
 }
 
 // withCloneAddresses gives a clone the requested addresses. It inherits the original's DNS servers, and the

@@ -3,8 +3,9 @@
 //
 // [Stores] reads the snapshot stores of all nodes, copies the snapshots of protected guests to their partners, and
 // deletes expired snapshots. [Service] takes, lists, verifies and removes snapshots. [Restorer] reverts a guest to a
-// snapshot; package guest performs the final switch. [Cloner] creates a guest from a snapshot. Packages backup and
-// transfer capture and create guests through this package.
+// snapshot; package guest performs the final switch. [Cloner] creates a guest from a snapshot, or from a [Capture],
+// which lets a copy read a guest without a snapshot in between. Packages backup and transfer capture and create guests
+// through this package.
 //
 // Invariants:
 //   - A guest keeps running until all data that a restore needs is on this node.

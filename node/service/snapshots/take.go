@@ -88,11 +88,7 @@ func (s *Service) take(ctx context.Context, g *guest.Guest, options api.Snapshot
 		return snap, nil, api.Errorf(api.Conflict, "%s has a snapshot %s already", g.Name(), options.Name).
 			WithHint("Use another name, or remove that one with `vmctl snapshot rm %s %s`.", g.Name(), options.Name)
 	}
-	if g.Spec().HasDevice(hostdev.PCI) && !options.NoMemory {
-		if options.NoMemory = true; g.IsRunning() {
-			warnings = append(warnings, "the snapshot has no memory, because "+specs.WhyPCIRulesOutMemoryCapture)
-		}
-	}
+	options, warnings = withoutImpossibleMemory(g, options)
 	work := api.SnapshotProgress{VM: g.Name(), Snapshot: options.Name, Phase: api.SnapshotTaking}
 	progress(work)
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -118,6 +114,19 @@ func (s *Service) take(ctx context.Context, g *guest.Guest, options api.Snapshot
 	text := fmt.Sprintf("snapshot %s of %s taken; the guest was paused for %d ms", snap.Name, g.Name(), snap.Pause.Milliseconds())
 	s.Journal.Record(events.Info, "snapshot-taken", g.Name(), text)
 	return snap, warnings, nil
+}
+
+// withoutImpossibleMemory leaves out the memory of a guest that has a PCI device.
+func withoutImpossibleMemory(g *guest.Guest, options api.SnapshotOptions) (_ api.SnapshotOptions, warnings []string) {
+	if !g.Spec().HasDevice(hostdev.PCI) || options.NoMemory {
+		return options, nil
+	}
+
+	options.NoMemory = true
+	if g.IsRunning() {
+		warnings = append(warnings, "the snapshot has no memory, because "+specs.WhyPCIRulesOutMemoryCapture)
+	}
+	return options, warnings
 }
 
 // reportFailedFreeze returns the warning. A backup also gets an event, because nobody may be watching.
@@ -182,7 +191,8 @@ func (s *Service) captureAndStore(ctx context.Context, g *guest.Guest, options c
 	return stored, nil
 }
 
-// capture takes a point-in-time capture of the guest. The caller must close the capture.
+// capture takes a point-in-time capture of the guest. The caller must close the capture. store has the snapshots
+// on which it may be based, and is nil for a capture that is read in full.
 func (s *Service) capture(ctx context.Context, g *guest.Guest, store *snapshot.Store,
 	options captureOptions,
 ) (t snapshot.PutRequest, captured *replication.SnapshotCapture, err error) {
@@ -237,7 +247,7 @@ func (s *Service) captureInStep(ctx context.Context, g *guest.Guest, store *snap
 		captured, err = g.Primary.Capturer.CaptureOffline(ctx, how)
 	} else {
 		how.Memory, how.Quiesce, how.IsUnattended = !options.NoMemory, options.Quiesce, options.Scheduled
-		how.IsUsableBase = func(id string) bool { return store.HasSnapshotWithMemory(ctx, g.ID, id) }
+		how.IsUsableBase = func(id string) bool { return store != nil && store.HasSnapshotWithMemory(ctx, g.ID, id) }
 		captured, err = g.Primary.Capturer.CaptureLive(ctx, m, how)
 	}
 	if err != nil {
@@ -265,7 +275,7 @@ func (s *Service) captureInStep(ctx context.Context, g *guest.Guest, store *snap
 			return store.StoppedDiskChanges(ctx, t.Record, disk, earlier)
 		}
 	}
-	if options.Full {
+	if options.Full || store == nil {
 		t.CandidateBaseIDs = nil
 	}
 	t.OpenDiskView, t.CheckConsistent, t.Expires = captured.OpenDisk, captured.CheckValid, expiresAt(captured.Time, options.ExpiresAfter())

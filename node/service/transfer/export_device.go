@@ -51,8 +51,9 @@ func (e *Exporter) exportDevice(ctx context.Context, g *guest.Guest, o api.Expor
 		return work, api.Errorf(api.Conflict, "%s: the device has changed since it was shown to you", op).WithHint("Check the device again.")
 	}
 	o.Disk = name
-	work, err = e.runExportJob(ctx, g, o, progress, func(j *exportJob) error {
-		if err := j.writeDevice(ctx, name, device); err != nil {
+	work, err = e.runExportJob(ctx, g, o, progress, func(ctx context.Context, j *exportJob) error {
+		err := j.source.Read(ctx, func(ctx context.Context) error { return j.writeDevice(ctx, name, device) })
+		if err != nil {
 			return fmt.Errorf("%s: %w", op, err)
 		}
 		e.Journal.Record(events.Info, "guest-exported", g.Name(), fmt.Sprintf("disk %s of %s was written to %s", name, g.Name(), device.Path))
@@ -67,7 +68,7 @@ func (e *Exporter) exportDevice(ctx context.Context, g *guest.Guest, o api.Expor
 const tailWipeSize = 1 << 20
 
 func (j *exportJob) writeDevice(ctx context.Context, name string, to *disk.HostBlockDevice) error {
-	stream, err := j.store.OpenDisk(ctx, j.snap.Key, name)
+	stream, err := j.disk(name)
 	if err != nil {
 		return err
 	}
@@ -77,18 +78,18 @@ func (j *exportJob) writeDevice(ctx context.Context, name string, to *disk.HostB
 	}
 	buf := make([]byte, 4<<20)
 	for at, done := int64(0), int64(0); at < size; {
-		run, err := stream.NextDataRange(at)
+		start, end, err := stream.NextDataRange(at)
 		if errors.Is(err, io.EOF) {
-			run.Start, run.End, err = size, size, nil
+			start, end, err = size, size, nil
 		}
 		if err == nil {
-			err = to.Zero(at, run.Start)
+			err = to.Zero(at, start)
 		}
-		for at = run.Start; at < run.End && err == nil; {
+		for at = start; at < end && err == nil; {
 			if ctx.Err() != nil {
 				return context.Cause(ctx)
 			}
-			piece := buf[:min(int64(len(buf)), run.End-at)]
+			piece := buf[:min(int64(len(buf)), end-at)]
 			if _, err = stream.ReadAt(piece, at); err == nil || errors.Is(err, io.EOF) {
 				_, err = to.WriteAt(piece, at)
 			}

@@ -20,7 +20,6 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
-	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 	"vmctl/store/durable"
 	"vmctl/vm/convert"
@@ -32,11 +31,11 @@ import (
 // exportJob is the state of one export to another hypervisor's format or to a block device.
 type exportJob struct {
 	*Exporter
-	name  string
-	store *snapshot.Store
-	snap  snapshot.Snapshot
-	meter *progressMeter
-	read  atomic.Int64 // data bytes read so far for VMDK output
+	name   string
+	source exportSource
+	disks  map[string]exportedDisk // those that are exported, by name
+	meter  *progressMeter
+	read   atomic.Int64 // data bytes read so far for VMDK output
 }
 
 // exportImage writes a guest as an OVA, or one of its disks as an image for another hypervisor.
@@ -48,12 +47,14 @@ func (e *Exporter) exportImage(ctx context.Context, g *guest.Guest, o api.Export
 		return work, fileError(op, o.Path, fs.ErrExist)
 	}
 	diskName := ""
-	if o.Format != api.ExportOVA {
+	if o.Format == api.ExportOVA {
+		o.Disk = "" // it holds all
+	} else {
 		if diskName, err = selectDisk(g, o.Disk); err != nil {
 			return work, err
 		}
 	}
-	return e.runExportJob(ctx, g, o, progress, func(j *exportJob) error { return j.writeImage(ctx, diskName, o) })
+	return e.runExportJob(ctx, g, o, progress, func(ctx context.Context, j *exportJob) error { return j.writeImage(ctx, diskName, o) })
 }
 
 // writeImage writes the file under a temporary name, and renames it once it is complete.
@@ -79,14 +80,16 @@ func (j *exportJob) writeImage(ctx context.Context, diskName string, o api.Expor
 	if disk.OnSameFileSystem(filepath.Dir(o.Path), j.StateDir) {
 		defer watchTransferSpace(ctx, j.StateDir, cancel)()
 	}
-	switch o.Format {
-	case api.ExportOVA:
-		err = j.writeOVA(ctx, file)
-	case api.ExportVMDK:
-		_, err = j.writeVMDK(ctx, diskName, file)
-	default:
-		err = j.convertDisk(ctx, diskName, o.Format, part)
-	}
+	err = j.source.Read(ctx, func(ctx context.Context) error {
+		switch o.Format {
+		case api.ExportOVA:
+			return j.writeOVA(ctx, file)
+		case api.ExportVMDK:
+			_, err := j.writeVMDK(ctx, diskName, file)
+			return err
+		}
+		return j.convertDisk(ctx, diskName, o.Format, file)
+	})
 	if err == nil {
 		err = file.Sync()
 	}
@@ -115,28 +118,34 @@ func renameNoReplace(part, path string) error {
 	return disk.SyncDirectory(filepath.Dir(path))
 }
 
-// runExportJob calls write with a job for the snapshot that the options name, or for a temporary snapshot without memory.
+// runExportJob calls write with a job for the snapshot that the options name, or for a capture without memory.
 func (e *Exporter) runExportJob(ctx context.Context, g *guest.Guest, o api.ExportOptions, progress func(api.ImportExportProgress),
-	write func(*exportJob) error,
+	write func(context.Context, *exportJob) error,
 ) (work api.ImportExportProgress, err error) {
-	work.Path, o.NoMemory = o.Path, true
-	err = e.withSnapshot(ctx, g.Name(), o, reportTo(&work, progress), func(from *snapshot.Store, snap snapshot.Snapshot) error {
-		work.SnapshotProgress, work.Guest = api.SnapshotProgress{VM: g.Name(), Snapshot: snap.Name, Phase: api.ExportWriting}, exportedGuestView(snap)
-		work.Guest.Memory, work.Warnings = false, portabilityWarnings(snap.Spec)
-		for i, d := range snap.Disks {
-			onBoard := i < len(snap.Spec.Disks) && snap.Spec.Disks[i].IsFirmwareOrTPM()
+	work.VM, work.Path, o.NoMemory = g.Name(), o.Path, true
+	err = e.withSource(ctx, g, o, &work, progress, func(ctx context.Context, from exportSource) error {
+		job := &exportJob{Exporter: e, name: g.Name(), source: from, disks: map[string]exportedDisk{}}
+		record := from.record()
+		for i, d := range record.Disks {
+			onBoard := i < len(record.Spec.Disks) && record.Spec.Disks[i].IsFirmwareOrTPM()
 			if onBoard || o.Disk != "" && o.Disk != d.Name {
 				continue
 			}
-			size, err := from.DiskDataSize(ctx, snap.Key, d.Name)
+			opened, dataSize, err := from.openDisk(ctx, d.Name)
 			if err != nil {
 				return err
 			}
-			work.TotalBytes += size
+			job.disks[d.Name] = opened
+			work.TotalBytes += dataSize
 		}
+
+		work.Phase, work.Guest = api.ExportWriting, exportedGuestView(record)
+		work.Guest.Memory, work.Guest.Bytes = false, cmp.Or(record.Bytes, work.TotalBytes)
+		work.Warnings = append(work.Warnings, portabilityWarnings(record.Spec)...)
 		progress(work)
 
-		return write(&exportJob{Exporter: e, name: g.Name(), store: from, snap: snap, meter: newProgressMeter(progress, work, api.ExportWriting)})
+		job.meter = newProgressMeter(progress, work, api.ExportWriting)
+		return write(ctx, job)
 	})
 	if err == nil {
 		work.Phase, work.Progress = api.SnapshotDone, 1
@@ -190,44 +199,42 @@ func selectDisk(g *guest.Guest, name string) (string, error) {
 		WithHint("Select one, for example --disk %s. An OVA holds all disks.", names[0])
 }
 
-// sparseDisk reads a disk of a snapshot and can tell which ranges are holes.
-type sparseDisk struct {
-	*repository.SnapshotStreamReader
+// disk returns one of the exported disks. A snapshot may lack a disk that its guest has.
+func (j *exportJob) disk(name string) (exportedDisk, error) {
+	opened, found := j.disks[name]
+	if !found {
+		return nil, api.Errorf(api.NotFound, "export %s: the snapshot has no disk %s", j.name, name)
+	}
+	return opened, nil
 }
 
-// NextDataRange returns the first range at or after from that is not a hole. It implements
-// convert.SparseReader and nbd.SparseDevice.
-func (c sparseDisk) NextDataRange(from int64) (start, end int64, err error) {
-	run, err := c.SnapshotStreamReader.NextDataRange(from)
-	return run.Start, run.End, err
-}
-
-// countingDisk is a sparseDisk that counts the bytes read from it.
+// countingDisk counts the bytes that are read from a disk.
 type countingDisk struct {
-	sparseDisk
+	exportedDisk
 	read *atomic.Int64
 }
 
 func (c countingDisk) ReadAt(p []byte, off int64) (int, error) {
-	n, err := c.sparseDisk.ReadAt(p, off)
+	n, err := c.exportedDisk.ReadAt(p, off)
 	c.read.Add(int64(n))
 	return n, err
 }
 
 func (j *exportJob) writeVMDK(ctx context.Context, name string, to io.Writer) (int64, error) {
-	stream, err := j.store.OpenDisk(ctx, j.snap.Key, name)
+	from, err := j.disk(name)
 	if err != nil {
 		return 0, err
 	}
-	id := crc32.ChecksumIEEE([]byte(j.snap.ID + name))
-	return convert.WriteVMDK(ctx, to, countingDisk{sparseDisk{stream}, &j.read}, stream.Size(), id, func(int64) { j.meter.report(j.read.Load()) })
+	id := crc32.ChecksumIEEE([]byte(j.source.record().ID + name))
+	return convert.WriteVMDK(ctx, to, countingDisk{from, &j.read}, from.Size(), id, func(int64) { j.meter.report(j.read.Load()) })
 }
 
 func (j *exportJob) writeOVA(ctx context.Context, file *os.File) error {
-	s := j.snap.Spec
+	record := j.source.record()
+	s := record.Spec
 	g := convert.SourceGuest{Name: s.Name, CPUs: s.CPUs, Memory: int64(s.Memory), Firmware: cmp.Or(s.Firmware, convert.BIOS), OS: s.OS}
 	var names []string
-	for i, d := range j.snap.Disks {
+	for i, d := range record.Disks {
 		if s.Disks[i].IsFirmwareOrTPM() {
 			continue
 		}
@@ -242,13 +249,13 @@ func (j *exportJob) writeOVA(ctx context.Context, file *os.File) error {
 	return convert.WriteOVA(file, g, func(i int, to io.Writer) (int64, error) { return j.writeVMDK(ctx, names[i], to) })
 }
 
-// nbdDisk is a snapshot's disk as a read-only NBD device for qemu-img.
-type nbdDisk struct{ sparseDisk }
+// nbdDisk is a disk as a read-only NBD device for qemu-img.
+type nbdDisk struct{ exportedDisk }
 
 var _ nbd.SparseDevice = nbdDisk{}
 
 func (s nbdDisk) ReadAt(p []byte, off int64) (int, error) {
-	n, err := s.SnapshotStreamReader.ReadAt(p, off)
+	n, err := s.exportedDisk.ReadAt(p, off)
 	if errors.Is(err, io.EOF) {
 		clear(p[n:])
 		return len(p), nil
@@ -262,12 +269,17 @@ func (nbdDisk) Discard(int64, int64, bool) error { return unix.EPERM }
 
 func (nbdDisk) Flush() error { return nil }
 
-// convertDisk writes a disk in the given format with qemu-img, which reads the disk over NBD.
-func (j *exportJob) convertDisk(ctx context.Context, name, format, path string) error {
-	stream, err := j.store.OpenDisk(ctx, j.snap.Key, name)
+// convertDisk writes a disk in the given format with qemu-img, which reads a stopped guest's image itself, and anything else over NBD.
+func (j *exportJob) convertDisk(ctx context.Context, name, format string, target *os.File) error {
+	from, err := j.disk(name)
 	if err != nil {
 		return err
 	}
+	report := func(fraction float64) { j.meter.report(int64(fraction * float64(j.meter.work.TotalBytes))) }
+	if image, isIdle := j.source.IdleImage(name); isIdle {
+		return disk.QEMUImg{Path: j.qemuImg}.Export(ctx, image.Path, image.Format, target, format, report)
+	}
+
 	dir, err := os.MkdirTemp("", "vmctl-export-") // use the system's temporary directory, because the path of a Unix socket must be short
 	if err != nil {
 		return err
@@ -281,11 +293,9 @@ func (j *exportJob) convertDisk(ctx context.Context, name, format, path string) 
 	serving, stop := context.WithCancel(ctx)
 	served := make(chan error, 1)
 	go func() {
-		served <- nbd.NewServer(map[string]nbd.Export{"": {Device: nbdDisk{sparseDisk{stream}}, ReadOnly: true}}, j.Log).Serve(serving, listener)
+		served <- nbd.NewServer(map[string]nbd.Export{"": {Device: nbdDisk{from}, ReadOnly: true}}, j.Log).Serve(serving, listener)
 	}()
-	err = (disk.UntrustedImageConverter{Path: j.qemuImg}).CopyFromNBD(ctx, socket, format, path, func(fraction float64) {
-		j.meter.report(int64(fraction * float64(j.meter.work.TotalBytes)))
-	})
+	err = (disk.UntrustedImageConverter{Path: j.qemuImg}).CopyFromNBD(ctx, socket, target, format, report)
 	stop()
 	<-served // the NBD server's error after stop is not a failure
 	return err

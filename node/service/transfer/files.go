@@ -70,7 +70,7 @@ func findLocal(ctx context.Context, local *snapshot.LocalStore, id string) (*sna
 	return nil, snapshot.Snapshot{}, errors.Join(api.Errorf(api.NotFound, "the snapshot is not on this node"), err)
 }
 
-func exportedGuestView(s snapshot.Snapshot) *api.ExportedGuest {
+func exportedGuestView(s snapshot.Record) *api.ExportedGuest {
 	v := &api.ExportedGuest{
 		VM: s.Spec.Name, UUID: s.VM, Time: api.Time{Time: s.Time}, State: s.RunState, Memory: s.Memory,
 		QEMU: s.QEMU, Machine: s.Spec.Machine, Bytes: s.Bytes, Disks: []api.SnapshotDisk{},

@@ -7,11 +7,10 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/service/agenttest"
-	"vmctl/vm/specs"
 )
 
 func TestImageSurvivesExportAndImport(t *testing.T) {
-	for _, format := range []string{api.ExportOVA, api.ExportVMDK, specs.FormatQcow2} {
+	for _, format := range api.ExportFormats {
 		t.Run(format, func(t *testing.T) {
 			n := agenttest.New(t)
 			n.MustCreateWithData("web")
@@ -27,7 +26,7 @@ func TestImageSurvivesExportAndImport(t *testing.T) {
 	}
 }
 
-func TestFailedExportRemovesItsSnapshot(t *testing.T) {
+func TestFailedExportLeavesNoTrace(t *testing.T) {
 	n := agenttest.New(t)
 	n.MustCreateWithData("web")
 	export := api.ExportOptions{Path: filepath.Join(t.TempDir(), "web.ova"), Format: api.ExportOVA}
@@ -40,6 +39,9 @@ func TestFailedExportRemovesItsSnapshot(t *testing.T) {
 
 func wantNoTraceOfTheExport(n *agenttest.Agent) {
 	n.T.Helper()
+	if taken := n.Logged("snapshot-taken"); len(taken) > 0 {
+		n.T.Errorf("the export has gone through the repository: %q", taken)
+	}
 	snapshots, err := n.Client.Snapshots(n.T.Context(), "web")
 	n.Must(err)
 	operations, err := n.Guests.HostOperations()

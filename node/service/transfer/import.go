@@ -74,7 +74,7 @@ func (im *Importer) importFromPath(ctx context.Context, op *guest.Creation, o ap
 	if err != nil {
 		return work, fileError("import", o.Path, err)
 	}
-	work = api.ImportExportProgress{Path: o.Path, Guest: exportedGuestView(snap)}
+	work = api.ImportExportProgress{Path: o.Path, Guest: exportedGuestView(snap.Record)}
 	work.VM = snap.Spec.Name
 	if o.Name != "" {
 		work.VM = o.Name
