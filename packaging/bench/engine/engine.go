@@ -57,6 +57,7 @@ var parts = []part{
 	{"sata", (*site).measureSATA, true},
 	{"sync", (*site).measureFirstSync, true},
 	{"backup", (*site).measureBackup, true},
+	{"commands", (*site).measureCommands, true},
 }
 
 func partNames() (names []string) {
