@@ -106,6 +106,12 @@ func (r request) callingAccount() string {
 }
 
 func (b *Backend) setAccount(r request, in Account) (Account, error) {
+	summary := "create a token"
+	if in.User {
+		summary = "save a user"
+	}
+	summarizeJob(r.Context(), summary)
+
 	in.ChangedBy = r.callingAccount()
 	return b.Access.SetAccount(in)
 }

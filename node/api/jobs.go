@@ -42,7 +42,8 @@ type runningJob struct {
 	cancel   context.CancelFunc
 	progress atomic.Pointer[any]
 	failure  atomic.Pointer[Error]
-	role     AccountRole // that starts such a job
+	summary  atomic.Pointer[string] // replaces Operation; see summarizeJob
+	role     AccountRole            // that starts such a job
 
 	isCancelledByUser atomic.Bool
 }
@@ -88,6 +89,13 @@ func ReportJobProgress(ctx context.Context, update any) {
 	}
 }
 
+// summarizeJob says what a call does whose route can do several things. Every role sees the summary.
+func summarizeJob(ctx context.Context, summary string) {
+	if job, ok := ctx.Value(jobKey{}).(*runningJob); ok {
+		job.summary.Store(&summary)
+	}
+}
+
 // interruptionError explains the failure of a request whose context has ended. A client that has gone reads no answer.
 func interruptionError(ctx context.Context) *Error {
 	const hint = "It may have taken effect in part. `vmctl vm ls` shows the guests, and `vmctl events` what has happened."
@@ -130,6 +138,9 @@ func (j *runningJob) view(node string) Job {
 		common.Progress = common.DoneBytes / common.TotalBytes
 	}
 	view := j.Job
+	if summary := j.summary.Load(); summary != nil {
+		view.Operation = *summary
+	}
 	view.Node, view.VM, view.Phase, view.Progress = node, cmp.Or(view.VM, common.VM), cmp.Or(common.Phase, common.State), common.Progress
 	return view
 }

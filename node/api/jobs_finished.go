@@ -61,8 +61,9 @@ func (l *JobList) remember(job *runningJob, wasCancelled bool) {
 		return // nothing was begun, and the reason may quote a secret of the request
 	}
 
+	view := job.view("")
 	finished := FinishedJob{
-		ID: job.ID, Operation: job.Operation, VM: fmt.Sprintf("%.64s", job.view("").VM), User: job.User, Role: job.role,
+		ID: job.ID, Operation: view.Operation, VM: fmt.Sprintf("%.64s", view.VM), User: job.User, Role: job.role,
 		Started: job.Started, Ended: Time{Time: time.Now()}, Outcome: JobDone,
 	}
 	if failure != nil && wasCancelled {

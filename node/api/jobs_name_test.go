@@ -1,8 +1,10 @@
 package api
 
 import (
+	"context"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 )
 
@@ -19,6 +21,23 @@ func TestJobNamesAGuestThatWasGivenByUUID(t *testing.T) {
 
 	jobs := backend.Jobs.Finished()
 	if len(jobs) != 1 || jobs[0].VM != "name of 1234" {
+		t.Errorf("the finished jobs are %+v", jobs)
+	}
+}
+
+type idleDrainer struct{ MaintenanceManager }
+
+func (idleDrainer) Maintenance(context.Context, bool) (MaintenanceResult, error) {
+	return MaintenanceResult{}, nil
+}
+
+func TestJobSaysWhichWayMaintenanceWent(t *testing.T) {
+	backend := panickingBackend()
+	backend.Drainer = idleDrainer{}
+	backend.Handler().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, "/v1/node/maintenance", strings.NewReader(`{"on": false}`)))
+
+	jobs := backend.Jobs.Finished()
+	if len(jobs) != 1 || jobs[0].Operation != "end maintenance" {
 		t.Errorf("the finished jobs are %+v", jobs)
 	}
 }

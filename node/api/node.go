@@ -47,6 +47,11 @@ func (b *Backend) promote(r request, in promoteRequest) (VM, error) {
 }
 
 func (b *Backend) setMaintenance(r request, in OnOffRequest) (MaintenanceResult, error) {
+	summary := "end maintenance"
+	if in.On {
+		summary = "start maintenance"
+	}
+	summarizeJob(r.Context(), summary)
 	return b.Drainer.Maintenance(r.Context(), in.On)
 }
 
