@@ -61,6 +61,12 @@ func (u *user) submitForm(within, button string, values ...string) {
 func (u *user) finishForm() {
 	u.t.Helper()
 	u.confirm()
+	u.awaitSuccess()
+}
+
+// awaitSuccess waits until the dialog has closed, and its job has ended well.
+func (u *user) awaitSuccess() {
+	u.t.Helper()
 	u.waitUntil("!document.querySelector('dialog') || document.querySelector('dialog [role=alert]')")
 	var refusal string
 	if must(u.t, u.eval("document.querySelector('dialog')?.innerText ?? ''", &refusal)); refusal != "" {

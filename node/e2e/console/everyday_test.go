@@ -4,6 +4,7 @@ package console
 
 import (
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -51,6 +52,12 @@ func (u *user) testDefaultsOfANewGuest() {
 	u.confirm()
 	u.awaitErrorAt("file", "already exists")
 	u.click("dialog button", "Cancel")
+
+	var status int
+	must(u.t, u.eval(`fetch('/v1/images/upload?name=large.qcow2&if_absent=true', {method: 'PUT', body: 'x'}).then(answer => answer.status)`, &status))
+	if status != http.StatusConflict {
+		u.t.Errorf("the agent answers a second upload with the status %d", status)
+	}
 	u.discardErrors("409")
 
 	u.fill("name", "web")
@@ -198,8 +205,11 @@ func (u *user) testStoredDisks() {
 	u.confirmWithResult("read-only")
 	u.openPage("guests/till/settings")
 	u.vmctl(u.B, "vm", "kill", "till") // its firmware releases no disk
-	u.submitForm("item=stored1", "Detach")
 	u.click(".heading button", "Start")
+	u.awaitElement("dialog", "could boot from the attached disk")
+	u.click("dialog button", "Cancel")
+	u.submitForm("item=stored1", "Detach")
+	u.vmctl(u.B, "vm", "start", "till")
 	u.awaitElement(".heading", "running on b")
 
 	u.openPage("guests/till/snapshots")

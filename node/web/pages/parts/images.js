@@ -32,6 +32,11 @@ export const uploadImage = (node, onUploaded) => operate({
   fields: html`<${Field} label=${t.file} name="file" type="file" required /><${Check} label=${t.replaceImage} name="replace" />`,
   command: ({ file }) => commandLine('image upload', [file?.name || 'FILE'], { node }),
   work: async ({ file, replace }, tell, signal) => {
+    // The agent decides, but a browser hears of that only after it has begun to send, when the form has closed.
+    const images = replace ? [] : await call('GET', '/v1/images', undefined, signal, { node });
+    if (images.some(image => image.url.startsWith('upload:') && image.name === file.name)) {
+      throw Object.assign(new Error(t.existsOn(file.name, node)), { field: 'file' });
+    }
     const onSent = sent => tell({ progress: sent / file.size, text: t.partOf(bytes(sent), bytes(file.size)) });
     const image = await upload(file, node, signal, onSent, '/v1/images/upload', { if_absent: !replace });
     onUploaded?.(image);

@@ -73,8 +73,10 @@ function Missing({ name }) {
 
 export function Guest({ pair, may, name, tab }) {
   const brief = useGuest(pair.status.vms, name, tab);
-  const details = usePoll(brief && (signal => detailsOf(brief.uuid, may('administer'), signal)), 10000,
-    [changes.use(), brief?.uuid, brief?.hardware_revision, JSON.stringify(brief?.pending)]).value;
+  const jobsDone = changes.use();
+  const { value: details, error } = usePoll(brief && (async signal => ({ ...await detailsOf(brief.uuid, may('administer'), signal), jobsDone })), 10000,
+    [jobsDone, brief?.uuid, brief?.hardware_revision, JSON.stringify(brief?.pending)]);
+  const isOutdated = !error && details?.jobsDone !== jobsDone; // the agent would refuse a form from before the user's own last change
   const { spec, next: nextSpec, disks } = details?.uuid === brief?.uuid && details || {};
   if (!brief) return html`<${Missing} name=${name} />`;
   const guest = {
@@ -104,9 +106,9 @@ export function Guest({ pair, may, name, tab }) {
       ${Object.entries(guest.labels ?? {}).map(label => html`<code class="label">${label.join('=')}</code>`)}</p>`}
     ${alarms.length > 0 && html`<div class="note warn"><${Alarms} alarms=${alarms} /></div>`}
     ${guest.promote && html`<${ByHand} promote=${guest.promote} here=${guest.node} />`}
-    <${Pending} ...${{ guest, may }} />
+    <${Pending} guest=${brief} may=${may} />
     ${spec && html`<div class="beside">
-      <div class="stack">
+      <div class="stack" aria-busy=${shown === 'settings' && isOutdated}>
         <nav class="tabs" aria-label=${name}>
           ${tabs.map(one => html`<a href=${to('guests', name, one)} aria-current=${one === shown ? 'page' : undefined}>${tabNames[one]}</a>`)}
         </nav>
