@@ -18,6 +18,7 @@ func (n *Node) wireSite(_ context.Context, p *parts) error {
 	})
 	n.backend.Membership = site.Membership{ClusterManager: n.backend.Membership, Site: shared}
 	n.backend.Access = site.Access{AccessManager: n.backend.Access, Site: shared}
+	n.backend.Monitoring = shared
 	n.runService(shared.Run)
 	return nil
 }

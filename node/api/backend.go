@@ -74,6 +74,7 @@ type Backend struct {
 	Support    SupportReporter
 	Selftester Selftester
 	Balancer   Balancer
+	Monitoring MonitoringManager
 	// LoadHistory returns the load of all nodes since a time, as that number of points.
 	LoadHistory func(ctx context.Context, since time.Time, points int) (LoadHistory, error)
 	// TestNotifications sends a test notification to every configured target.

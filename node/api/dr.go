@@ -64,6 +64,9 @@ type DRGuest struct {
 type DRSite struct {
 	Name string   `json:"name"`
 	URLs []string `json:"urls"`
+	// Pins identify the keys of its hosts, unless the system's CAs vouch for them.
+	Pins     []string `json:"pins,omitempty"`
+	SystemCA bool     `json:"system_ca,omitempty"`
 }
 
 // DRSource is a site whose recovery points this one accepts.
@@ -120,6 +123,7 @@ type DRSeedOptions struct {
 type DRSiteOptions struct {
 	URLs         []string `json:"urls"`
 	Fingerprints []string `json:"fingerprints,omitempty"`
+	Pins         []string `json:"pins,omitempty"` // replace the keys that are pinned already; see DRSite
 	SystemCA     bool     `json:"system_ca,omitempty"`
 	Token        string   `json:"token,omitempty"`
 	Replace      bool     `json:"replace,omitempty"`
@@ -262,6 +266,8 @@ func drRoutes() []Route {
 		return b.DR.NodeFor(r.URL.Query().Get("guest"), sourceOf(r), DRPurpose(r.URL.Query().Get("purpose")) == DRRead)
 	}
 	return []Route{
+		{"GET /v1/monitoring", Administer, "show the site's notification targets and thresholds", "", returnsJSON((*Backend).showMonitoring)},
+		{"PUT /v1/monitoring", Administer, "set the notification targets and thresholds that no host's file names", "", exchangesJSON((*Backend).setMonitoring)},
 		{"GET /v1/dr", Look, "show the guests that are replicated with other sites", "", returnsJSON((*Backend).showDR)},
 		{"PUT /v1/dr/sources/{site}", Administer, "accept the recovery points of a site", "", withPoints(exchangesJSON((*Backend).acceptSource))},
 		{"POST /v1/dr/sources/{site}/seed", Administer, "seed a site's guests from backups", "", withPoints(reportsProgress((*Backend).seedSource))},

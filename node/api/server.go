@@ -25,10 +25,15 @@ func (b *Backend) Handler() http.Handler {
 		mux.Handle(route.Pattern, route.handler(b))
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		b.writeError(w, r, Errorf(NotFound, "unknown API call: %s %s", r.Method, r.URL.Path).
-			WithHint("If the call is new, this agent is too old for it. `vmctl node ls` shows the versions."))
+		b.writeError(w, r, UnknownCallError(r))
 	})
 	return b.recoverPanics(b.forwardToNode(b.waitForAdoption(mux)))
+}
+
+// UnknownCallError is the answer to a request that matches no route.
+func UnknownCallError(r *http.Request) *Error {
+	return Errorf(NotFound, "unknown API call: %s %s", r.Method, r.URL.Path).
+		WithHint("The agent is older than this command. Upgrade its host, and restart the agent; `vmctl node ls` shows the versions.")
 }
 
 func (b *Backend) waitForAdoption(next http.Handler) http.Handler {

@@ -21,7 +21,7 @@ type drDocument struct {
 }
 
 func (p *planner) planDR(ctx context.Context, desired *Desired) error {
-	if len(desired.replications) == 0 {
+	if len(desired.replications)+len(desired.drSites)+len(desired.drSources) == 0 {
 		return nil
 	}
 	client := api.DRClient{Client: p.agent}
@@ -29,6 +29,10 @@ func (p *planner) planDR(ctx context.Context, desired *Desired) error {
 	if err != nil {
 		return err
 	}
+	for _, d := range desired.drSources {
+		p.planDRSource(ctx, d, status.Sources)
+	}
+	sites := p.planDRSites(desired.drSites, status.Sites)
 	for _, d := range desired.replications {
 		var current api.DRGuest
 		for _, g := range status.Guests {
@@ -43,7 +47,7 @@ func (p *planner) planDR(ctx context.Context, desired *Desired) error {
 			}
 		}
 		if !d.absent() {
-			p.planReplication(d, current, status.Sites)
+			p.planReplication(d, current, sites)
 		}
 	}
 	return nil
@@ -72,7 +76,7 @@ func (p *planner) planReplication(d *drDocument, current api.DRGuest, sites []ap
 	case !hasGuest:
 		p.refuse(d.Header, "no guest is named %q", d.VM)
 	case !slices.ContainsFunc(sites, func(site api.DRSite) bool { return site.Name == options.Site }):
-		p.refuse(d.Header, "to: no site is named %q; add it with `vmctl dr site add`", options.Site)
+		p.refuse(d.Header, "to: no site is named %q; add it with `vmctl dr site add`, or by a document of the kind dr-site", options.Site)
 	case current.Site != "" && current.Site != options.Site:
 		p.refuse(d.Header, "it is replicated with site %s; end that first", current.Site)
 	case err != nil:

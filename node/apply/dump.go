@@ -36,10 +36,7 @@ type Secrets struct {
 
 var notCovered = []string{
 	"disk contents, images, snapshots, attached snapshots, and which guests run",
-	"hosts, witnesses, cluster settings and each host's vmctl.yaml, with its notifications and thresholds",
-	"the web console, accounts and single sign-on",
-	"load balancing and its services",
-	"second sites, and the sites that this one accepts",
+	"hosts, witnesses, each host's web console, and its vmctl.yaml apart from notifications and thresholds",
 }
 
 type dumper struct {
@@ -47,6 +44,8 @@ type dumper struct {
 	agent  *api.Client
 	nodes  []string
 	guests map[string]api.VM // by name
+	// cluster is nil on a host that is in none.
+	cluster *api.Cluster
 	// hasDefaultPool is set if a node puts new disks elsewhere than into specs.LocalPool.
 	hasDefaultPool bool
 }
@@ -58,7 +57,7 @@ func NewDump(ctx context.Context, agent *api.Client) (*Dump, error) {
 		return nil, err
 	}
 
-	d := &dumper{agent: agent, nodes: nodesOf(status), guests: map[string]api.VM{}}
+	d := &dumper{agent: agent, nodes: nodesOf(status), guests: map[string]api.VM{}, cluster: status.Cluster}
 	d.Dump = Dump{Files: []DumpFile{}, Secrets: []Secrets{}, NotCovered: notCovered}
 	for _, v := range status.VMs {
 		if _, isTwin := d.guests[v.Name]; isTwin {
@@ -66,7 +65,9 @@ func NewDump(ctx context.Context, agent *api.Client) (*Dump, error) {
 		}
 		d.guests[v.Name] = v
 	}
-	for _, part := range []func(context.Context) error{d.addPools, d.addDevices, d.addGuests, d.addBackups, d.addDR} {
+	for _, part := range []func(context.Context) error{
+		d.addPools, d.addDevices, d.addGuests, d.addBackups, d.addDR, d.addServices, d.addMonitoring, d.addAccounts, d.addSSO, d.addCluster,
+	} {
 		err := part(ctx)
 		if err != nil {
 			return nil, err
@@ -213,6 +214,7 @@ func (d *dumper) addDR(ctx context.Context) error {
 		return err
 	}
 
+	d.addDRSites(status)
 	for _, g := range status.Guests {
 		if g.IfUnreachable == "" || g.UUID != d.guests[g.VM].UUID { // the other site has enabled it, or the guest is gone
 			continue

@@ -29,13 +29,24 @@ func useFilledSite(t *testing.T, guests ...specs.Spec) {
 	}
 	list, _ := json.Marshal(vms)
 	siteReplies = map[string]string{
-		"/v1/status": `{"node": {"name": "a"}, "cluster": {"members": [{"name": "b"}, {"name": "c"}]}, "vms": ` + string(list) + `}`,
+		"/v1/status": `{"node": {"name": "a"}, "cluster": {"members": [{"name": "b"}, {"name": "c"}], "grown": true, "lease_seconds": 4,
+			"reprotect_after_seconds": 600, "mode": "fence", "fence_delay_seconds": 5}, "vms": ` + string(list) + `}`,
 		"/v1/pools": `[{"name": "nfs", "node": "a", "location": "dir:/nfs", "shared": true}, {"name": "nfs", "node": "b", "location": "dir:/nfs", "shared": true},
 			{"name": "nfs", "node": "c", "location": "dir:/nfs", "shared": true}, {"name": "ssd", "node": "b", "location": "dir:/ssd", "default": true}]`,
 		"/v1/devices": `[{"name": "scale", "type": "serial", "mappings": [{"node": "b", "location": "serial:/dev/ttyS0", "problem": "unplugged"}]},
 			{"name": "../x", "type": "usb", "mappings": [{"node": "a", "location": "usb:1111:2222"}, {"node": "b", "location": "usb:1111:2222"},
 			{"node": "c", "location": "usb:1111:2222"}, {"node": "gone", "location": "usb:1:2"}]}]`,
-		"/v1/dr": `{"sites": [{"name": "hq"}], "guests": [
+		"/v1/balance": `{"auto": true}`,
+		"/v1/services": `[{"name": "www", "address": "192.0.2.10/24", "gateway": "192.0.2.1", "bridge": "br0", "ports": [80], "to": ["192.0.2.11"],
+			"check": "/up", "node": "b", "healthy": ["192.0.2.11:80"]}]`,
+		"/v1/monitoring": `{"notify": [{"webhook": "https://pager.invalid/(withheld)", "least": "alarm"}], "thresholds": {"guests": [{"vm": "db", "cpu": 80.5}]}}`,
+		"/v1/accounts":   `[{"name": "anna", "role": "operate", "user": true}, {"name": "ci", "role": "administer", "expires": "2030-01-31T10:00:00.5Z"}]`,
+		"/v1/console/sso": `{"issuer": "https://id.invalid", "client_id": "vmctl", "groups_claim": "teams", "scopes": ["email"], "ca": "a\ncertificate\n",
+			"roles": [{"role": "look", "group": "all"}, {"role": "administer", "group": "it"}], "device_flow": true, "trust_addresses": true}`,
+		"/v1/dr": `{"sites": [{"name": "hq", "urls": ["https://hq.invalid:7443"], "pins": ["sha256//a+b="]},
+			{"name": "cloud", "urls": ["https://cloud.invalid:7443"], "system_ca": true}],
+			"sources": [{"name": "shop", "node": "b", "pool": "ssd", "limit_bytes": 10737418240, "used_bytes": 5, "keep_days": 7,
+			"networks": {"br0": "br1"}, "pools": {"fast": "ssd"}}], "guests": [
 			{"vm": "db", "uuid": "db-uuid", "site": "hq", "rpo_seconds": 90, "rate": 1250000, "if_unreachable": "wait"}]}`,
 		"/v1/backup/places": `[{"name": "cloud", "url": "s3:https://s3.invalid/b", "limit_bytes": 1073741824, "lock_seconds": 2592000,
 			"region": "eu-west-3", "ca": "a\ncertificate\n", "plans": [
@@ -71,7 +82,7 @@ func noteKeys(path string, typ reflect.Type, value reflect.Value, isSet map[stri
 	switch {
 	case typ.Kind() == reflect.Pointer && typ.Elem().Kind() == reflect.Struct:
 		noteKeys(path, typ.Elem(), reflect.Indirect(value), isSet)
-	case typ.Kind() == reflect.Slice && typ.Elem().Kind() != reflect.String:
+	case typ.Kind() == reflect.Slice && (typ.Elem().Kind() == reflect.Struct || typ.Elem().Kind() == reflect.Pointer):
 		noteKeys(path, typ.Elem(), reflect.Zero(typ.Elem()), isSet)
 		for i := range value.Len() {
 			noteKeys(path, typ.Elem(), value.Index(i), isSet)
@@ -110,6 +121,8 @@ func TestDumpCoversEveryKindAndKey(t *testing.T) {
 	secrets := lines{"guests.append", "guests.cloud_init.network_config", "guests.cloud_init.password", "guests.cloud_init.user_data"}
 	bookkeeping := lines{"guests.cdroms.copy", "guests.cloud_init.cloned", "guests.cloud_init.revision", "guests.disks.volume", "guests.no_udp_offloads"}
 	onTheClient := lines{"guests.defaults", "targets.ca_file", "targets.credentials", "targets.key_file", "targets.profile"}
+	onTheClient = append(onTheClient, "accounts.password_file", "accounts.token_file", "drSites.token_file", "drSources.token_file", "sso.client_secret_file")
+	bookkeeping = append(bookkeeping, "drSites.fingerprints", "clusters.bias") // pins replace the one, and the other goes with another mode
 	expectLines(t, "keys that the dump drops", slices.Sorted(maps.Keys(isSet)), slices.Sorted(slices.Values(slices.Concat(secrets, bookkeeping, onTheClient))))
 
 	var needed lines
@@ -118,7 +131,8 @@ func TestDumpCoversEveryKindAndKey(t *testing.T) {
 	}
 	expectLines(t, "secrets", needed, lines{
 		"guest-base.yaml cloud_init.network_config", "guest-till.yaml append cloud_init.password cloud_init.user_data",
-		"backup-target-cloud.yaml key_file credentials",
+		"backup-target-cloud.yaml key_file credentials", "dr-site-hq.yaml token_file", "dr-site-cloud.yaml token_file", "dr-source-shop.yaml token_file",
+		"monitoring-settings.yaml notify.webhook", "user-anna.yaml password_file", "token-ci.yaml token_file", "sso-provider.yaml client_secret_file",
 	})
 	expectLines(t, "warnings", dump.Warnings, lines{"backup-target cloud: the schedule of the removed guest old is left out"})
 }

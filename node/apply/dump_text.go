@@ -59,6 +59,9 @@ func keysOf(object reflect.Value) iter.Seq2[string, reflect.Value] {
 }
 
 func toNode(value reflect.Value) *yaml.Node {
+	if value.Kind() == reflect.Interface {
+		value = value.Elem()
+	}
 	value = reflect.Indirect(value)
 	marshaler, isText := value.Interface().(encoding.TextMarshaler)
 	if isText {

@@ -23,6 +23,21 @@ const (
 	kindTarget   = "backup-target"
 	kindSchedule = "backup-schedule"
 	kindDR       = "dr"
+
+	kindDRSite     = "dr-site"
+	kindDRSource   = "dr-source"
+	kindCluster    = "cluster"
+	kindMonitoring = "monitoring"
+	kindService    = "service"
+	kindUser       = "user"
+	kindToken      = "token"
+	kindSSO        = "sso"
+)
+
+// The IDs of the kinds of which a site has one.
+const (
+	idSettings = "settings"
+	idProvider = "provider"
 )
 
 // Values of a document's state. Without one, the object must exist, and a guest is neither started nor stopped.
@@ -109,6 +124,13 @@ type Desired struct {
 	targets      []*Target
 	schedules    []*scheduleDocument
 	replications []*drDocument
+	drSites      []*drSiteDocument
+	drSources    []*drSourceDocument
+	clusters     []*clusterDocument
+	monitoring   []*monitoringDocument
+	services     []*serviceDocument
+	accounts     []*accountDocument
+	sso          []*ssoDocument
 
 	fileOf   map[[2]string]string // by kind and ID
 	problems problems
@@ -219,7 +241,10 @@ func (d *Desired) addDocument(file string, document parse.Document) error {
 	kind := cmp.Or(document.Field("kind").Root().Value, kindGuest)
 	hints := specs.SpecErrorHints()
 	hints.Forms["rate"] = parse.RateForm
-	for _, name := range []string{"guestDocument", "poolDocument", "deviceDocument", "Target", "scheduleDocument"} {
+	for _, name := range []string{
+		"guestDocument", "poolDocument", "deviceDocument", "Target", "scheduleDocument", "drSiteDocument", "drSourceDocument", "clusterDocument",
+		"monitoringDocument", "serviceDocument", "accountDocument", "ssoDocument",
+	} {
 		hints.StructNames[name], hints.ExpectedValueByType["apply."+name] = strings.Replace("a "+kind, "a defaults", "defaults", 1), "a mapping (name: NAME and so on)"
 	}
 	hints.StructNames["Policy"], hints.ExpectedValueByType["schedule.Policy"] = "keep", "a mapping (daily: 7 and so on)"
@@ -254,11 +279,7 @@ func (d *Desired) addDocument(file string, document parse.Document) error {
 		t := new(Target)
 		err = document.Decode(t, hints)
 		h, t.id, d.targets = &t.Header, t.Name, append(d.targets, t)
-		for _, path := range []*string{&t.KeyFile, &t.Credentials, &t.CAFile} {
-			if *path != "" && !filepath.IsAbs(*path) {
-				*path = filepath.Join(filepath.Dir(file), *path)
-			}
-		}
+		besideDocument(file, &t.KeyFile, &t.Credentials, &t.CAFile)
 	case kindSchedule:
 		s := new(scheduleDocument)
 		err = document.Decode(s, hints)
@@ -269,7 +290,14 @@ func (d *Desired) addDocument(file string, document parse.Document) error {
 		err = document.Decode(r, hints)
 		h, r.id, d.replications = &r.Header, r.VM, append(d.replications, r)
 	default:
-		return fmt.Errorf("kind %.40q: use guest, pool, device, backup-target, backup-schedule, dr or defaults", kind)
+		h, err = d.addSetting(file, kind, func(into any) error { return document.Decode(into, hints) })
+	}
+	if h == nil {
+		return fmt.Errorf("kind %.40q: use guest, pool, device, backup-target, backup-schedule, dr, dr-site, dr-source, cluster, monitoring, "+
+			"service, user, token, sso or defaults", kind)
+	}
+	if kind == kindCluster {
+		states = []string{"", "present"}
 	}
 	h.Kind, h.file = kind, file
 	key := [2]string{kind, h.id}
@@ -285,4 +313,50 @@ func (d *Desired) addDocument(file string, document parse.Document) error {
 	}
 	d.fileOf[key] = file
 	return nil
+}
+
+// addSetting adds a document about the site as a whole. It returns nil for an unknown kind.
+func (d *Desired) addSetting(file, kind string, decode func(into any) error) (*Header, error) {
+	switch kind {
+	case kindDRSite:
+		site, err := decodeInto(&d.drSites, decode)
+		site.id = site.Name
+		besideDocument(file, &site.TokenFile)
+		return &site.Header, err
+	case kindDRSource:
+		source, err := decodeInto(&d.drSources, decode)
+		source.id = source.Name
+		besideDocument(file, &source.TokenFile)
+		return &source.Header, err
+	case kindCluster:
+		cluster, err := decodeInto(&d.clusters, decode)
+		cluster.id = idSettings
+		return &cluster.Header, err
+	case kindMonitoring:
+		monitoring, err := decodeInto(&d.monitoring, decode)
+		monitoring.id = idSettings
+		return &monitoring.Header, err
+	case kindService:
+		service, err := decodeInto(&d.services, decode)
+		service.id = service.Name
+		return &service.Header, err
+	case kindUser, kindToken:
+		account, err := decodeInto(&d.accounts, decode)
+		account.id = account.Name
+		besideDocument(file, &account.PasswordFile, &account.TokenFile)
+		return &account.Header, err
+	case kindSSO:
+		sso, err := decodeInto(&d.sso, decode)
+		sso.id = idProvider
+		besideDocument(file, &sso.ClientSecretFile)
+		return &sso.Header, err
+	}
+	return nil, nil
+}
+
+// decodeInto adds a document to a list.
+func decodeInto[T any](list *[]*T, decode func(into any) error) (*T, error) {
+	document := new(T)
+	*list = append(*list, document)
+	return document, decode(document)
 }

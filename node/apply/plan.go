@@ -83,7 +83,10 @@ func NewPlan(ctx context.Context, agent *api.Client, desired *Desired, options O
 		return nil, err
 	}
 	p.nodes = nodesOf(p.status)
-	for _, part := range []func(context.Context, *Desired) error{p.planPools, p.planDevices, p.planTargets, p.planGuests, p.planSchedules, p.planDR} {
+	for _, part := range []func(context.Context, *Desired) error{
+		p.planPools, p.planDevices, p.planTargets, p.planGuests, p.planSchedules, p.planDR,
+		p.planServices, p.planMonitoring, p.planAccounts, p.planSSO, p.planCluster,
+	} {
 		if err := cmp.Or(part(ctx, desired), ctx.Err()); err != nil {
 			return nil, err
 		}

@@ -16,10 +16,11 @@ import (
 
 func applyCommand() *cli.Command {
 	return &cli.Command{
-		Name: "apply", Usage: "bring guests, pools, devices and backups to the state that files describe", ArgsUsage: "[DIRECTORY]",
+		Name: "apply", Usage: "bring guests, storage, backups and settings to the state that files describe", ArgsUsage: "[DIRECTORY]",
 		Description: "Each YAML document has a kind: guest (the default, as for 'vmctl vm create -f'), pool, device,\n" +
-			"backup-target, backup-schedule, dr or defaults. All files are checked before the first change. What\n" +
-			"the files do not mention stays; only 'state: absent' removes something. Guests are never migrated.",
+			"backup-target, backup-schedule, dr, dr-site, dr-source, cluster, monitoring, service, user, token, sso\n" +
+			"or defaults. All files are checked before the first change. What the files do not mention stays; only\n" +
+			"'state: absent' removes something. Guests are never migrated.",
 		Flags: []cli.Flag{
 			&cli.StringSliceFlag{Name: "file", Aliases: []string{"f"}, Usage: "read this `FILE` or directory; - is standard input; can be repeated"},
 			switchFlag("dump", "write the site as such files, without secrets, into an empty DIRECTORY or to standard output"),

@@ -35,7 +35,7 @@ func DiscardOwnSettings(tx *store.Tx) (discarded []string, err error) {
 		if kind == records.KindDRClaim || kind == records.KindDRGuest || kind == records.KindDRDoubt {
 			continue // they keep this node's guests from running at two sites
 		}
-		if len(row.Value.Value) > 0 && kind != records.KindHost && kind != records.KindEncryptedDisks {
+		if len(row.Value.Value) > 0 && !slices.Contains([]string{records.KindHost, records.KindEncryptedDisks, records.KindThresholdGuest}, kind) {
 			discarded = append(discarded, row.Key)
 		}
 		err = errors.Join(err, records.SharedSettings.Delete(tx, row.Key))

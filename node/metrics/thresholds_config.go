@@ -127,6 +127,16 @@ func (t Thresholds) Or(other Thresholds) Thresholds {
 	return t
 }
 
+// WithRenamed also gives each guest's thresholds to its present name, unless that has its own.
+func (t Thresholds) WithRenamed(presentNames map[string]string) Thresholds {
+	var renamed Thresholds
+	for _, g := range t.Guests {
+		g.VM = cmp.Or(presentNames[g.VM], g.VM)
+		renamed.Guests = append(renamed.Guests, g)
+	}
+	return t.Or(renamed)
+}
+
 func (t Thresholds) forGuest(guest string) GuestThresholds {
 	for _, g := range t.Guests {
 		if g.VM == guest {

@@ -78,7 +78,7 @@ func (s *Server) handler() http.Handler {
 		mux.Handle(route.Pattern, s.requireRole(route.Role, serve))
 	}
 	mux.HandleFunc("/v1/", func(w http.ResponseWriter, r *http.Request) {
-		writeError(w, http.StatusNotFound, api.Errorf(api.NotFound, "unknown API call: %s %s", r.Method, r.URL.Path))
+		writeError(w, http.StatusNotFound, api.UnknownCallError(r))
 	})
 	protected := s.sameOrigin(mux)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

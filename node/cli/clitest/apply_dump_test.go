@@ -4,10 +4,12 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/node/apply"
 	"vmctl/node/cli/clitest"
 	_ "vmctl/node/nodetest"
@@ -88,13 +90,13 @@ func TestDumpRebuildsASite(t *testing.T) {
 			stored[name] = specOf(s.A, name)
 		}
 
-		expectOutput(t, s.A, "vmctl apply --dump "+oldRoot+"/dump", "9 files written", "guest-web.yaml: cloud_init.password", "accounts")
+		expectOutput(t, s.A, "vmctl apply --dump "+oldRoot+"/dump", "11 files written", "guest-web.yaml: cloud_init.password", "witnesses")
 		expectOutput(t, s.A, "vmctl apply --dump "+oldRoot+"/dump", "name a new or empty directory")
 		expectOutput(t, s.A, "vmctl apply -f "+oldRoot+"/dump", "nothing to change")
 		dumped = clitest.Run(s.B, "vmctl apply --dump").Stdout
 		var asJSON apply.Dump
 		s.Must(json.Unmarshal([]byte(clitest.Run(s.A, "vmctl --output json apply --dump").Stdout), &asJSON))
-		if len(asJSON.Files) != 9 || strings.Contains(dumped, "$6$") || strings.Contains(dumped, "kkkk") {
+		if len(asJSON.Files) != 11 || strings.Contains(dumped, "$6$") || strings.Contains(dumped, "kkkk") {
 			t.Errorf("%d files in JSON, and:\n%s", len(asJSON.Files), dumped)
 		}
 
@@ -118,10 +120,17 @@ func TestDumpRebuildsASite(t *testing.T) {
 
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 		s.AddSecondSite()
+		second, err := s.A.DR().Status(t.Context())
+		s.Must(err)
+		source, err := s.Second.DR().Accept(t.Context(), agenttest.HomeSite, api.DRAcceptOptions{NewToken: true})
+		s.Must(err)
+		s.Must(s.A.DR().RemoveSite(t.Context(), agenttest.SecondSite))
+		writeText(t, root+"/token", source.Token)
+		dumped = regexp.MustCompile(`sha256//[\w+/=]+`).ReplaceAllLiteralString(dumped, second.Sites[0].Pins[0]) // this test's second site is new too
 		dumped = strings.ReplaceAll(dumped, oldRoot, root)
 		expectOutput(t, s.A, "vmctl apply --force -f "+writeText(t, root+"/site.yaml", dumped), "nothing was changed", "add key_file", "add cloud_init.password")
 
-		completed := strings.NewReplacer(
+		completed := strings.NewReplacer("kind: dr-site\n", "kind: dr-site\ntoken_file: token\n",
 			"name: nas\n", "name: nas\nkey_file: key\n", "user: clerk\n", "user: clerk\n  password: "+stored["web"].CloudInit.Password+"\n").Replace(dumped)
 		clitest.MustRun(s.A, "vmctl apply --force -f "+writeText(t, root+"/site.yaml", completed))
 		time.Sleep(3 * time.Second)

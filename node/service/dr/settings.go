@@ -219,6 +219,9 @@ func (s *Service) AddSite(ctx context.Context, name string, o api.DRSiteOptions)
 		for _, known := range before.Hosts {
 			trust.KnownPins = append(trust.KnownPins, known.Pin)
 		}
+		if len(o.Pins) > 0 {
+			trust.KnownPins = o.Pins
+		}
 
 		host, err := remote.Site{Dial: s.Dial}.TrustHost(ctx, url, trust)
 		if err != nil {

@@ -38,6 +38,11 @@ func viewSite(name string, site records.DRSite) api.DRSite {
 	view := api.DRSite{Name: name}
 	for _, host := range site.Hosts {
 		view.URLs = append(view.URLs, host.URL)
+		if host.Pin == "" {
+			view.SystemCA = true
+		} else {
+			view.Pins = append(view.Pins, host.Pin)
+		}
 	}
 	return view
 }

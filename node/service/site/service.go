@@ -49,7 +49,8 @@ type Service struct {
 
 	mu         task.Mutex // held during a refresh
 	hasWorked  map[events.NotifyTarget]bool
-	incomplete string // the text of alarmIncomplete, or ""
+	incomplete string            // the text of alarmIncomplete, or ""
+	renamed    map[string]string // see followRenames
 }
 
 // New returns a Service.
@@ -89,7 +90,10 @@ func (s *Service) refresh(ctx context.Context) error {
 	}
 
 	sortByPrecedence(others, s.isGone)
-	s.settings.combine(others)
+	renamed, renameErr := s.followRenames(effectiveThresholds(s.settings.file.Thresholds, others).Guests)
+	err = errors.Join(err, renameErr)
+	s.renamed = renamed
+	s.settings.combine(others, renamed)
 	for _, removed := range s.deps.Notifier.SetTargets(s.settings.Notify(), s.Alarms) {
 		s.Journal.Record(events.Warning, "notifications-dropped", "", removed.Message())
 	}
@@ -123,7 +127,7 @@ func (s *Service) publish(published *hostRecord, others []hostRecord) (lacking i
 	// The hosts that are gone come first, so that a crash cannot hide the change of the file.
 	hasChanged := published != nil && s.settings.file.Notify != nil && !own.Notify.HasSameTargets(published.Notify)
 	for i, host := range others {
-		if !s.isGone(host) {
+		if !s.isGone(host) || host.isApplied() {
 			continue
 		}
 

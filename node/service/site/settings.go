@@ -56,7 +56,7 @@ func Load(db *store.DB, node string, file File) (*Settings, error) {
 	s := &Settings{node: node, file: file, identity: own, hosts: records.NewSharedSettings[hostRecord](db, records.KindHost, func() {})}
 	_, others, _ := s.readHosts() // an unreadable record must not keep the agent from starting, and Service.Run logs it
 	sortByPrecedence(others, hostRecord.isReplaced)
-	s.combine(others)
+	s.combine(others, nil)
 	return s, nil
 }
 
@@ -88,8 +88,8 @@ func (s *Settings) readHosts() (own *hostRecord, others []hostRecord, _ error) {
 }
 
 // combine needs the hosts in the order of their precedence.
-func (s *Settings) combine(others []hostRecord) {
-	next := &inForce{notify: effectiveNotify(s.file.Notify, others), thresholds: effectiveThresholds(s.file.Thresholds, others)}
+func (s *Settings) combine(others []hostRecord, renamed map[string]string) {
+	next := &inForce{notify: effectiveNotify(s.file.Notify, others), thresholds: effectiveThresholds(s.file.Thresholds, others).WithRenamed(renamed)}
 	for _, host := range others {
 		if host.Console != nil && !s.identity.KeepsConsoleOff {
 			next.consoles = append(next.consoles, *host.Console)
