@@ -8,5 +8,6 @@
 // Invariants:
 //   - A record outlives its host. Its key is unique to the host's database, so a replacement cannot overwrite it.
 //   - Only a host writes its own record, until it is gone. There are therefore no conflicts, and no write needs a quorum.
+//     The exception is the record of `vmctl apply`, in which the last write wins.
 //   - A host publishes only what its own file says, never what it has taken from another host.
 package site
