@@ -19,6 +19,7 @@ type metadataInputs struct {
 	membership     ClusterMembership
 	epoch, version uint64 // epoch and version of the guest record
 	localEpoch     uint64 // last ownership epoch in which the guest ran on this node
+	lacksSecrets   bool   // one version of the record can arrive without and with its secrets
 	replica        bool
 	moved          string
 }
@@ -64,7 +65,9 @@ func (mf *MetadataFile) WriteMetadataFile(membership ClusterMembership) error {
 	g := mf.guest
 	return g.WithRecordWritesBlocked(func(s state.State) error {
 		record, local := s.Record(), s.LocalState()
-		inputs := metadataInputs{membership, record.Epoch, record.Version, local.Epoch, local.Replica, fmt.Sprint(local.Relocated, local.UserFiles)}
+		inputs := metadataInputs{
+			membership, record.Epoch, record.Version, local.Epoch, record.LacksSecrets, local.Replica, fmt.Sprint(local.Relocated, local.UserFiles),
+		}
 		if s.Removed() || inputs == mf.lastMetadata {
 			return nil
 		}
@@ -83,9 +86,17 @@ func (mf *MetadataFile) WriteMetadataFile(membership ClusterMembership) error {
 }
 
 func (mf *MetadataFile) metadataOf(s state.State, membership ClusterMembership) records.GuestMetadataFile {
+	spec := s.Record().Spec
+	if s.Record().LacksSecrets { // a directory that the user has brought here may have their last copy
+		old, err := records.ReadGuestMetadataFile(mf.guest.Layout.State)
+		if err == nil {
+			spec = spec.WithSecrets(old.Spec.Secrets())
+		}
+	}
+
 	return records.GuestMetadataFile{
 		UUID: mf.guest.ID, Node: mf.guest.NodeName(), Cluster: membership.Cluster, Peer: membership.Peer,
-		Replica: s.LocalState().Replica, Epoch: s.LocalState().Epoch, Spec: s.Record().Spec,
+		Replica: s.LocalState().Replica, Epoch: s.LocalState().Epoch, Spec: spec,
 		Relocated: s.LocalState().Relocated, UserFiles: s.LocalState().UserFiles, InstantRestore: unfinishedRestore(s.Record()),
 		MarksReplication: true,
 	}

@@ -32,8 +32,7 @@ func (r Guest) ToStore(stored *Guest, isSafe bool) Guest {
 	}
 
 	if mayStore && hasEarlierSecrets { // a failover may come before a complete copy does
-		r = r.withSecretsOf(known)
-		r.LacksSecrets = false
+		r = r.WithSecretsOf(known)
 	} else {
 		r = r.withEachSpec(specs.Spec.WithoutSecrets, specs.Spec.WithoutSecrets)
 		r.LacksSecrets = true
@@ -71,7 +70,9 @@ func (r Guest) secrets() (list []string) {
 	return slices.DeleteFunc(list, func(secret string) bool { return secret == "" })
 }
 
-func (r Guest) withSecretsOf(known Guest) Guest {
+// WithSecretsOf completes r with the secrets of an earlier record.
+func (r Guest) WithSecretsOf(known Guest) Guest {
+	r.LacksSecrets = false
 	next := known.Pending.AppliedTo(known.Spec)
 	return r.withEachSpec(
 		func(spec specs.Spec) specs.Spec { return spec.WithSecrets(known.Spec.Secrets()) },

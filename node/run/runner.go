@@ -44,6 +44,9 @@ func (r *Runner) Boot(ctx context.Context, g *state.Guest, epoch uint64, options
 	if !s.HasLease() {
 		return nil, ErrNoLease
 	}
+	if s.Record().LacksSecrets {
+		return nil, errors.New("its kernel arguments and cloud-init secrets were kept from this unencrypted host; remove the guest, and restore its backup")
+	}
 	m := &state.Machine{Epoch: epoch}
 	gated, staysPaused := mustBlockOutput(g), options.Paused
 	options.Paused = staysPaused || gated

@@ -337,6 +337,14 @@ func (r *Registrar) takeOwnership(ctx context.Context, f orphanDir, g *guest.Gue
 	return g.Step(func() error { return r.storeOwnership(ctx, f, g, epoch, confirmed) })
 }
 
+// adopt prepares another node's record for this one. An unencrypted host has the secrets only in the guest's directory.
+func (f orphanDir) adopt(record *records.Guest) {
+	record.Run = false
+	if record.LacksSecrets && f.label.UUID != "" {
+		*record = record.WithSecretsOf(records.Guest{Spec: f.label.Spec})
+	}
+}
+
 func (r *Registrar) storeOwnership(ctx context.Context, f orphanDir, g *guest.Guest, epoch uint64, confirmed bool) error {
 	record := g.State().Record()
 	ctx = context.WithoutCancel(ctx) // must run to completion from here
@@ -357,7 +365,7 @@ func (r *Registrar) storeOwnership(ctx context.Context, f orphanDir, g *guest.Gu
 		if err != nil {
 			return err
 		}
-	} else if err := g.OverruleRecord(func(r *records.Guest) { r.Run = false }); err != nil {
+	} else if err := g.OverruleRecord(f.adopt); err != nil {
 		return err
 	}
 	err = r.topology.AddToLeaseCore(ctx, g, epoch)

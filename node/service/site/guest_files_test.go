@@ -137,3 +137,39 @@ func TestRemovalSavesNoSnapshotOnAnUnencryptedHost(t *testing.T) {
 		clitest.MustRun(s.C, "vmctl cluster remove a")
 	})
 }
+
+func TestRegisteredGuestHasTheSecretsOfItsDirectory(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		encrypt(s.A)
+		id := createWithSecrets(s, specs.ProtectNone)
+		saved := t.TempDir()
+		s.Must(os.CopyFS(saved, os.DirFS(s.A.Layout(id).State)))
+		s.Inject(agenttest.PowerCut, "a")
+		settle()
+		clitest.MustRun(s.B, "vmctl cluster remove a --confirm-off")
+		s.Must(os.CopyFS(s.B.Layout(id).State, os.DirFS(saved)))
+		s.B.Restart()
+		settle()
+
+		clitest.MustRun(s.B, "vmctl vm register db")
+		wantBootsWithSecrets(s.B, id)
+		s.Must(s.B.Do("db", "start"))
+	})
+}
+
+func TestGuestNeverBootsFromPlaceholders(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		encrypt(s.A)
+		spec := agenttest.Spec("db", specs.ProtectNone)
+		spec.CloudInit = &cloudinit.CloudInit{User: "clerk", Password: "secret-password"}
+		spec.Locked = true
+		s.A.MustCreate(spec)
+		settle()
+		s.Inject(agenttest.PowerCut, "a")
+		settle()
+		clitest.MustRun(s.B, "vmctl cluster remove a --confirm-off")
+
+		clitest.MustRun(s.B, "vmctl vm set db --locked=false") // which makes b its owner
+		wantOutput(t, clitest.Run(s.B, "vmctl vm start db"), "kept from this unencrypted host")
+	})
+}
