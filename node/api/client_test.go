@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"vmctl/node/availability"
 )
 
 // TestCallsShareAConnection checks that the client reuses its connection, even after a long
@@ -63,5 +65,22 @@ func TestStuckAgent(t *testing.T) {
 	time.AfterFunc(5*c.pingInterval, func() { close(f.block) })
 	if _, err := c.Act(t.Context(), "web", Stop, 0); err != nil {
 		t.Errorf("a slow agent: %v", err)
+	}
+}
+
+func TestUnknownCallSaysThatTheAgentIsOlder(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.WriteHeader(http.StatusNotFound)
+		_ = json.NewEncoder(w).Encode(map[string]*Error{"error": Errorf(NotFound, "unknown API call: %s %s", r.Method, r.URL.Path)}) // as 0.5.0 does
+	}))
+	defer server.Close()
+	client := NewClientWithDialer("agent", func(ctx context.Context, _ string) (net.Conn, error) {
+		var d net.Dialer
+		return d.DialContext(ctx, "tcp", server.Listener.Addr().String())
+	})
+
+	_, err := client.Report(t.Context(), availability.Query{})
+	if hint := AsError(err).Hint; !strings.Contains(hint, "older") || !strings.Contains(hint, "Upgrade") {
+		t.Errorf("%v has the hint %q", err, hint)
 	}
 }

@@ -266,8 +266,6 @@ func drRoutes() []Route {
 		return b.DR.NodeFor(r.URL.Query().Get("guest"), sourceOf(r), DRPurpose(r.URL.Query().Get("purpose")) == DRRead)
 	}
 	return []Route{
-		{"GET /v1/monitoring", Administer, "show the site's notification targets and thresholds", "", returnsJSON((*Backend).showMonitoring)},
-		{"PUT /v1/monitoring", Administer, "set the notification targets and thresholds that no host's file names", "", exchangesJSON((*Backend).setMonitoring)},
 		{"GET /v1/dr", Look, "show the guests that are replicated with other sites", "", returnsJSON((*Backend).showDR)},
 		{"PUT /v1/dr/sources/{site}", Administer, "accept the recovery points of a site", "", withPoints(exchangesJSON((*Backend).acceptSource))},
 		{"POST /v1/dr/sources/{site}/seed", Administer, "seed a site's guests from backups", "", withPoints(reportsProgress((*Backend).seedSource))},

@@ -126,7 +126,7 @@ func (s schemaRegistry) schemaFor(t reflect.Type) object {
 	case reflect.Float64:
 		return object{"type": "number", "format": "double"}
 	case reflect.Interface:
-		return object{}
+		return object{"nullable": true}
 	}
 	return object{"type": "integer", "format": "int64"}
 }

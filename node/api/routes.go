@@ -35,6 +35,8 @@ func Routes() []Route {
 		{"POST /v1/ha/{vm}/drill", Administer, "rehearse a failover", "", onOwner(exchangesJSON((*Backend).drill))},
 		{"GET /v1/failovers", Look, "list failovers and drills, newest first", "since", returnsJSON((*Backend).listFailovers)},
 		{"GET /v1/report", Look, "show each guest's availability in the past", "since until slices", returnsJSON((*Backend).showReport)},
+		{"GET /v1/monitoring", Administer, "show the site's notification targets and thresholds", "", returnsJSON((*Backend).showMonitoring)},
+		{"PUT /v1/monitoring", Administer, "set the notification targets and thresholds that no host's file names", "", exchangesJSON((*Backend).setMonitoring)},
 
 		// Load balancing
 		{"GET /v1/balance", Look, "recommend a guest to migrate", "", returnsJSON((*Backend).showBalance)},

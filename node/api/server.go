@@ -33,7 +33,7 @@ func (b *Backend) Handler() http.Handler {
 // UnknownCallError is the answer to a request that matches no route.
 func UnknownCallError(r *http.Request) *Error {
 	return Errorf(NotFound, "unknown API call: %s %s", r.Method, r.URL.Path).
-		WithHint("The agent is older than this command. Upgrade its host, and restart the agent; `vmctl node ls` shows the versions.")
+		WithHint("The agent is older than this command, and too old for it. Upgrade its host, and restart the agent; `vmctl node ls` shows the versions.")
 }
 
 func (b *Backend) waitForAdoption(next http.Handler) http.Handler {

@@ -97,20 +97,10 @@ func webConsoleDisable(c *cli.Context, gate api.AccessClient) error {
 // existing user keeps their role.
 func parseRole(c *cli.Context) (api.AccountRole, error) {
 	given := c.String("role")
-	if given != "" && roleNamed(given) == "" {
+	if given != "" && web.RoleNamed(given) == "" {
 		return "", usageErrorf(c, "--role %q: use viewer, operator or admin", given)
 	}
-	return roleNamed(given), nil
-}
-
-// roleNamed returns "" for an unknown name.
-func roleNamed(name string) api.AccountRole {
-	for _, role := range []api.AccountRole{api.Look, api.Operate, api.Administer} {
-		if name == web.RoleDisplayName(role) || name == string(role) {
-			return role
-		}
-	}
-	return ""
+	return web.RoleNamed(given), nil
 }
 
 func accountSet(c *cli.Context, gate api.AccessClient) (err error) {

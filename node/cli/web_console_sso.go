@@ -80,10 +80,10 @@ func applySSOFlags(c *cli.Context, s *api.SSO) (err error) {
 	}
 	for _, mapping := range splitRoleMappings(c.StringSlice("role")) {
 		name, group, _ := strings.Cut(parse.Trim(mapping), "=")
-		if roleNamed(name) == "" || group == "" {
+		if web.RoleNamed(name) == "" || group == "" {
 			return usageErrorf(c, "--role %q: use viewer=GROUP, operator=GROUP or admin=GROUP", mapping)
 		}
-		s.Roles = append(s.Roles, api.GroupRole{Role: roleNamed(name), Group: group})
+		s.Roles = append(s.Roles, api.GroupRole{Role: web.RoleNamed(name), Group: group})
 	}
 	if c.IsSet("ca-file") {
 		s.CA, err = readSSOFile(c, "ca-file")
@@ -106,7 +106,7 @@ func splitRoleMappings(values []string) (mappings []string) {
 	for _, value := range values {
 		for i, part := range strings.Split(value, ",") {
 			name, _, hasGroup := strings.Cut(part, "=")
-			if i == 0 || (hasGroup && roleNamed(parse.Trim(name)) != "") {
+			if i == 0 || (hasGroup && web.RoleNamed(parse.Trim(name)) != "") {
 				mappings = append(mappings, part)
 			} else {
 				mappings[len(mappings)-1] += "," + part

@@ -2,6 +2,7 @@ package site_test
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -111,6 +112,39 @@ func TestReplaceADataDriveInAGrownCluster(t *testing.T) {
 		wantCopy(s.A, id, true)
 		time.Sleep(time.Minute)
 		wantProtected(s)
+	})
+}
+
+// TestReplaceTheSystemsDrive takes the steps of the manual's page on hosts that have only the pool local.
+func TestReplaceTheSystemsDrive(t *testing.T) {
+	withSites(t, func(t *testing.T, s *agenttest.Site) {
+		id := createWithData(s, specs.ProtectRestart)
+		running := s.A.MustRun(agenttest.Spec("pos", specs.ProtectResume))
+		settle()
+		if len(s.Agents) > 2 {
+			clitest.MustRun(s.A, "vmctl node maintenance on --replicas")
+		} else {
+			clitest.MustRun(s.A, "vmctl node maintenance on")
+		}
+		clitest.MustRun(s.A, "vmctl node shutdown")
+		settle()
+
+		old := s.A.StateDir + ".old"
+		s.Must(os.Rename(s.A.StateDir, old))
+		s.Must(exec.Command("cp", "-a", old, s.A.StateDir).Run())
+		if owner := s.Agent(s.B.Show("pos").Owner); !owner.Guests.Get(running).IsRunning() {
+			t.Errorf("the guest does not run on %s", owner.Node)
+		}
+		s.Start("a")
+		settle()
+
+		clitest.MustRun(s.A, "vmctl node maintenance off --failback")
+		time.Sleep(time.Minute)
+		wantCopy(s.A, id, true)
+		wantProtected(s)
+		if !s.A.Guests.Get(running).IsRunning() {
+			t.Error("the guest has not returned")
+		}
 	})
 }
 
