@@ -130,9 +130,17 @@ func (d *viewSource) withRetry(do func(PointInTimeDiskReader) error) error {
 			return nil
 		}
 		if !d.shouldRetry(view) {
-			return errors.Join(err, d.ctx.Err())
+			return errors.Join(withoutEOF(err), d.ctx.Err())
 		}
 	}
+}
+
+// withoutEOF keeps the end of a connection from passing for that of the disk's data, after which a copy would have only holes.
+func withoutEOF(err error) error {
+	if errors.Is(err, io.EOF) {
+		return errors.New(err.Error())
+	}
+	return err
 }
 
 // ReadAt implements io.ReaderAt.

@@ -2,7 +2,11 @@ package snapshot
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"io"
+	"net"
+	"path/filepath"
 	"syscall"
 	"testing"
 
@@ -60,5 +64,33 @@ func TestReadSeesThroughConcurrentWrites(t *testing.T) {
 		if (err != nil) != (lost != nil) || (err == nil && string(got) != "oonnoonnno") {
 			t.Errorf("with the loss %v, the read returns %q and %v", lost, got, err)
 		}
+	}
+}
+
+// TestLostConnectionIsNoEndOfTheDisk has a server that hangs up on every connection. A copy must not take the rest for a hole.
+func TestLostConnectionIsNoEndOfTheDisk(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "s")
+	listener, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	go func() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			conn.Close()
+		}
+	}()
+
+	view := NewDiskView(t.Context(), func(ctx context.Context) (reader PointInTimeDiskReader, err error) {
+		reader.Disk, err = nbd.Dial(ctx, socket, "d")
+		return reader, err
+	})
+	ranges, err := view.DataRanges()
+	if err == nil {
+		t.Errorf("the disk seems to have its data at %v", ranges)
+	}
+	_, err = view.ReadAt(make([]byte, 1), 0)
+	if err == nil || errors.Is(err, io.EOF) {
+		t.Errorf("a read returns %v", err)
 	}
 }
