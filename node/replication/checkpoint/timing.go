@@ -121,8 +121,10 @@ func (r *checkpointTiming) baseInterval(interval, migrationInterval time.Duratio
 		return max(quick, r.minInterval(budget, false))
 	case migrationInterval > 0:
 		return max(min(interval, migrationInterval), r.pause*migrationPauseDivisor)
+	case budget.OnlyAfterFlush:
+		return max(interval, r.pause*pauseDivisor, r.minInterval(budget, true))
 	}
-	return max(interval, r.pause*pauseDivisor, r.minInterval(budget, true))
+	return max(interval, r.pause*pauseDivisor)
 }
 
 // waitingOutput describes the output that waits for the next checkpoint, and the guest that sent it.

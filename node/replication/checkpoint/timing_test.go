@@ -108,3 +108,13 @@ func TestDurableGuestIsPausedForALimitedShare(t *testing.T) {
 		}
 	}
 }
+
+func TestGuestWithoutOutputBufferingKeepsItsInterval(t *testing.T) {
+	timing := checkpointTiming{yields: true}
+	timing.add(Stats{Pause: 5 * ms, SendTime: 200 * ms})
+
+	got := timing.baseInterval(500*ms, 0, OutputBufferingBudget{})
+	if got != 500*ms {
+		t.Errorf("beside a guest whose output waits, the interval is %v", got)
+	}
+}
