@@ -43,6 +43,7 @@ var formerFailures = []string{
 	"3/kill/isolate,a:send:ha.Heartbeat@b:1",
 	"3/remove/isolate,a:send:ha.Heartbeat@c:1",
 	"3/restore/lost,a:committed:state.Guest.UpdateLocalStateIf:4",
+	"3/restore/lost,a:committed:state.Guest.UpdateLocalStateIf:6",
 }
 
 func isSampled(name string) bool {

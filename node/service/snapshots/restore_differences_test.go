@@ -15,6 +15,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cli/clitest"
 	"vmctl/node/guest"
+	"vmctl/node/records"
 	"vmctl/node/replication/ledger"
 	"vmctl/node/service/agenttest"
 	"vmctl/snapshot/repository/damagetest"
@@ -325,7 +326,7 @@ func (m *modelledGuest) interruptPatch(losesPatch bool) {
 
 		failure = overwrite(path, 0, later[:chunk])
 		if losesPatch {
-			failure = errors.Join(failure, os.Remove(path+".patch"))
+			failure = errors.Join(failure, os.Rename(path+".patch", path+".away"))
 		}
 		return &agenttest.Fault{Kind: agenttest.AgentKill, Hosts: []string{"a"}}
 	})
@@ -372,14 +373,47 @@ func TestHalfRestoredDiskIsNeitherCopiedNorStarted(t *testing.T) {
 
 func TestFormerOwnerFinishesItsPatch(t *testing.T) {
 	withModelledGuest(t, 2, 0, func(t *testing.T, m *modelledGuest) {
-		m.interruptPatch(false)
+		m.interruptPatch(true)
+		m.Refuse(records.PurposeDisks) // or its disks would become the replica
 		time.Sleep(10 * time.Second)
 		clitest.MustRun(m.B, "vmctl ha promote db --confirm-peer-off --accept-loss")
-		time.Sleep(10 * time.Second)
-
-		m.Inject(agenttest.PowerCut, "b")
 		m.Start("a")
 		time.Sleep(10 * time.Second)
+		if m.A.Guests.Get(m.id).IsOwner() {
+			t.Fatal("a still owns the guest")
+		}
+
+		path := m.pathOn(m.A, 0)
+		m.Must(os.Rename(path+".away", path+".patch"))
+		m.A.Restart()
+		time.Sleep(10 * time.Second)
 		m.Must(m.checkContentOn(m.A))
+	})
+}
+
+func TestRestoreUndoesWritesThatFollowItsEstimate(t *testing.T) {
+	withModelledGuest(t, 2, 0, func(t *testing.T, m *modelledGuest) {
+		m.snapshot("first")
+		m.write(0, 0, m.randomBytes(chunk))
+		m.wantContent()
+
+		g, path, hasWritten := m.guest(), m.pathOn(m.A, 0), false
+		var failure error
+		m.OnStep(func(step agenttest.Step) *agenttest.Fault {
+			if step.Host == "a" && strings.Contains(step.Subject, "LocalState") && !hasWritten { // it lists the patches
+				hasWritten = true
+				g.Ledger().RecordUnreplicatedWrite("disk0", 7*chunk, 4)
+				failure = errors.Join(overwrite(path, 7*chunk, []byte("late")), g.Ledger().UpdateImageFingerprint("disk0"))
+			}
+			return nil
+		})
+		work, err := m.restore("first", true)
+		m.OnStep(nil)
+		m.Must(errors.Join(err, failure))
+
+		if !hasWritten || work.TotalBytes != chunk {
+			t.Errorf("written: %t; the estimate has %d bytes", hasWritten, work.TotalBytes)
+		}
+		m.wantContent()
 	})
 }
