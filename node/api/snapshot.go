@@ -106,6 +106,8 @@ type RestoreOptions struct {
 	GuestSize
 	// AcceptLoss restores zeroes where no copy of the data is intact.
 	AcceptLoss bool `json:"accept_loss,omitempty"`
+	// Full writes all of the disks, and not only what is known to differ.
+	Full bool `json:"full,omitempty"`
 }
 
 // CloneOptions holds the parameters for creating a guest from a snapshot.

@@ -275,11 +275,16 @@ func snapshotRestoreCommand() *cli.Command {
 		Flags: []cli.Flag{
 			acceptLossFlag(),
 			&cli.BoolFlag{Name: "discard-current", Usage: "do not save the guest's current state as a snapshot first", DisableDefaultText: true},
+			fullRestoreFlag(),
 			&cli.BoolFlag{Name: "no-memory", Usage: "restore only the disks; the guest boots instead of resuming", DisableDefaultText: true},
 			forceFlag("skip the checks of free space, failover capacity, networks and removed disks"),
 		},
 		Action: snapshotRestore,
 	}
+}
+
+func fullRestoreFlag() cli.Flag {
+	return &cli.BoolFlag{Name: "full", Usage: "rewrite the unchanged blocks too, if a drive may have damaged them", DisableDefaultText: true}
 }
 
 func snapshotRestore(c *cli.Context) error {
@@ -295,6 +300,7 @@ func snapshotRestore(c *cli.Context) error {
 	}
 	options := api.RestoreOptions{DiscardCurrent: c.Bool("discard-current"), NoMemory: c.Bool("no-memory"), Force: c.Bool("force")}
 	options.AcceptLoss = c.Bool("accept-loss")
+	options.Full = c.Bool("full")
 	work, err := agentClient(c).RestoreSnapshot(c.Context, args[0], args[1], options, onProgress)
 	done()
 	if err != nil {

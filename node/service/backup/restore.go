@@ -203,7 +203,7 @@ func (rs *Restorer) restore(ctx context.Context, found storedBackup, o api.Backu
 	}
 	defer func() { work.Lost = lost }()
 	snapshotProgress := func(s api.SnapshotProgress) { work.SnapshotProgress = s; progress(work) }
-	restore := api.RestoreOptions{DiscardCurrent: o.DiscardCurrent, NoMemory: o.NoMemory, Force: o.Force, GuestSize: o.GuestSize}
+	restore := api.RestoreOptions{DiscardCurrent: o.DiscardCurrent, NoMemory: o.NoMemory, Force: o.Force, GuestSize: o.GuestSize, Full: o.Full}
 	g := rs.Guests.Get(found.VM)
 	switch {
 	case o.As != "":

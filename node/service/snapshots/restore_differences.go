@@ -28,6 +28,10 @@ type differences struct {
 
 // estimateDifferences returns the differences of the guest's present state, as far as they are known.
 func (r *Restorer) estimateDifferences(ctx context.Context, j *revertJob) (found differences, err error) {
+	if j.options.Full {
+		return found, nil
+	}
+
 	err = j.guest.Step(func() (err error) {
 		found.chunks, _, err = r.findDifferences(ctx, j, vm.StateRunning, vm.StatePaused)
 		return err

@@ -417,3 +417,20 @@ func TestRestoreUndoesWritesThatFollowItsEstimate(t *testing.T) {
 		m.wantContent()
 	})
 }
+
+func TestFullRestoreRepairsUntrackedDamage(t *testing.T) {
+	for _, command := range []string{"snapshot restore db first", "backup restore db"} {
+		withModelledGuest(t, 2, 0, func(t *testing.T, m *modelledGuest) {
+			m.snapshot("first")
+			client := api.BackupClient{Client: m.A.Client}
+			_, err := client.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + t.TempDir()})
+			m.Must(err)
+			clitest.MustRun(m.A, "vmctl backup run db")
+
+			m.Must(overwrite(m.pathOn(m.A, 0), chunk, []byte("rot")))
+			m.Must(m.guest().Ledger().UpdateImageFingerprint("disk0"))
+			clitest.MustRun(m.A, "vmctl "+command+" --full")
+			m.wantContent()
+		})
+	}
+}
