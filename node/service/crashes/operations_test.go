@@ -99,6 +99,7 @@ var commands = []operation{
 	{name: "restore-running", level: specs.ProtectResume, prepare: []step{snapshot}, request: restore, withoutFailover: true},
 	{name: "clone", guest: stoppedGuestWithDisk, copies: true, request: cloneTo("", false)},
 	{name: "clone-elsewhere", guest: stoppedGuest, copies: true, request: cloneTo("b", true), changes: facts{"copy/owner": "b", "copy/run": yes}},
+	{name: "export", guest: stoppedGuestWithDisk, request: export},
 	{name: "import", guest: stoppedGuestWithDisk, copies: true, prepare: []step{export}, request: importCopy},
 	{name: "restore-backup", guest: stoppedGuestWithDisk, copies: true, prepare: []step{backUp}, request: restoreCopy},
 	{name: "instant-restore", guest: stoppedGuest, copies: true, prepare: []step{backUp}, request: restoreInstantly, changes: facts{"copy/run": yes}},

@@ -1,12 +1,16 @@
 package transfer_test
 
 import (
+	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/node/cli/clitest"
 	"vmctl/node/service/agenttest"
+	"vmctl/store/needtest"
 )
 
 func TestImageSurvivesExportAndImport(t *testing.T) {
@@ -48,5 +52,21 @@ func wantNoTraceOfTheExport(n *agenttest.Agent) {
 	n.Must(err)
 	if len(snapshots) > 0 || len(operations) > 0 {
 		n.T.Errorf("the export has left the snapshots %+v and the operations %+v", snapshots, operations)
+	}
+}
+
+func TestStoppedGuestIsExportedFromAnyFormat(t *testing.T) {
+	needtest.Programs(t, "qemu-nbd")
+	n := agenttest.New(t)
+	n.MustCreateWithData("web")
+	server, err := exec.LookPath("qemu-nbd")
+	n.Must(errors.Join(err, os.Symlink(server, filepath.Join(filepath.Dir(n.Hardware.Host.QEMUImg), "qemu-nbd"))))
+	clitest.MustRun(n, "vmctl vm disk move web disk0 "+t.TempDir()+" --format qcow2 --force")
+
+	for _, format := range api.ExportFormats {
+		path := filepath.Join(t.TempDir(), "web."+format)
+		clitest.MustRun(n, "vmctl export web "+path)
+		clitest.MustRun(n, "vmctl import "+path+" --force --name "+format)
+		n.WantData(format)
 	}
 }
