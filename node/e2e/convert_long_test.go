@@ -65,8 +65,7 @@ func TestExport(t *testing.T) {
 			t.Log(err)
 		}
 	}
-	// The snapshots of the interrupted exports remain for a day.
-	if remaining, err := b.A.API().Snapshots(t.Context(), lab.GuestName); err != nil || len(remaining) > 2 {
+	if remaining, err := b.A.API().Snapshots(t.Context(), lab.GuestName); err != nil || len(remaining) > 0 {
 		t.Errorf("leftover snapshots: %+v, %v", remaining, err)
 	}
 
