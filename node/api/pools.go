@@ -30,6 +30,8 @@ type PoolOptions struct {
 	Replace bool `json:"replace,omitempty"`
 	DryRun  bool `json:"dry_run,omitempty"` // only check the name and the location
 	Force   bool `json:"-"`                 // accept storage in memory, or with large sectors; see Client.Force
+	// IfAbsent refuses to change or move a pool that exists.
+	IfAbsent bool `json:"if_absent,omitempty"`
 }
 
 func (b *Backend) listPools(r request) ([]Pool, error) { return b.Pools.ListPools(r.Context()) }

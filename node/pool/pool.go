@@ -251,6 +251,16 @@ type Options struct {
 	// Replace accepts the storage that is at the location of an existing pool now, although it has another ID.
 	Replace bool
 	Force   bool // Replace also accepts the directory on which the pool's drive was mounted
+	// IfAbsent refuses to change a pool that exists.
+	IfAbsent bool
+}
+
+// CheckAbsent refuses the name of a pool that this host maps.
+func (m *Manager) CheckAbsent(name string) error {
+	if m.Has(name) {
+		return model.Errorf(model.Conflict, "add pool %s: node %s already has one of that name", name, m.node).WithField("name")
+	}
+	return nil
 }
 
 // Check makes the checks of Add that write nothing to the storage. It returns the canonical location, and whether the
@@ -283,6 +293,9 @@ func (m *Manager) Add(ctx context.Context, name, location string, options Option
 	pool, err := parseLocation(location, options.Shared)
 	if err = cmp.Or(specs.CheckPoolName(name), err); err != nil {
 		return model.Errorf(model.Usage, "add pool %q: %v", name, err)
+	}
+	if err := m.CheckAbsent(name); err != nil && options.IfAbsent {
+		return err
 	}
 	pools, defaultName := m.current()
 	if err := m.checkAddable(pools, name, pool, options.Replace); err != nil {

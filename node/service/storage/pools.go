@@ -79,6 +79,13 @@ func viewPools(node string, statuses pool.Statuses) []api.Pool {
 
 // AddPool maps a pool on this node, or follows one to its new path.
 func (s *Service) AddPool(ctx context.Context, options api.PoolOptions) (api.Pool, error) {
+	if options.IfAbsent {
+		err := s.pools.CheckAbsent(options.Name)
+		if err != nil {
+			return api.Pool{}, err
+		}
+	}
+
 	warnings, err := s.checkSharedPoolAddable(ctx, options)
 	if err != nil {
 		return api.Pool{}, err
@@ -90,7 +97,7 @@ func (s *Service) AddPool(ctx context.Context, options api.PoolOptions) (api.Poo
 		location, shared, err := s.pools.Check(ctx, options.Name, options.Location, pool.Options{Shared: options.Shared, Replace: options.Replace})
 		return api.Pool{Name: options.Name, Node: s.Node, Location: location, Shared: shared, Default: options.Default}, err
 	}
-	settings := pool.Options{Default: options.Default, Shared: options.Shared, Replace: options.Replace, Force: options.Force}
+	settings := pool.Options{Default: options.Default, Shared: options.Shared, Replace: options.Replace, Force: options.Force, IfAbsent: options.IfAbsent}
 	wasDetached := s.pools.IsDetached(options.Name)
 	isMoved, leftBehind, err := s.movePool(ctx, options)
 	if err != nil {

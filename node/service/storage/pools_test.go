@@ -48,3 +48,16 @@ func TestRemovalLeavesAUsersDiskInAnAbsentPool(t *testing.T) {
 		}
 	})
 }
+
+func TestAddingAPoolChangesNone(t *testing.T) {
+	n := agenttest.New(t)
+	options := api.PoolOptions{Name: "fast", Location: "dir:" + t.TempDir(), Default: true, IfAbsent: true}
+	_, err := n.Client.AddPool(t.Context(), options)
+	n.Must(err)
+
+	options.Default = false
+	for _, options.DryRun = range []bool{true, false} {
+		_, err = n.Client.AddPool(t.Context(), options)
+		n.WantRefusal(err, api.Conflict, "already has")
+	}
+}

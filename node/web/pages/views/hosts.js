@@ -72,12 +72,10 @@ function addPool(nodes) {
     command: values => on(values).map(node =>
       commandLine('pool add', [values.name || 'NAME', values.location || 'LOCATION'], { ...options(values), node })).join('\n'),
     work: async values => {
-      const taken = (await call('GET', '/v1/pools')).find(pool => pool.name === values.name && on(values).includes(pool.node));
-      if (taken) throw Object.assign(new Error(t.existsOn(taken.name, taken.node)), { field: 'name' });
       const warnings = [];
       for (const dryRun of [true, false]) {
         for (const node of on(values)) {
-          const mapping = { name: values.name, location: values.location, ...options(values), dry_run: dryRun };
+          const mapping = { name: values.name, location: values.location, ...options(values), dry_run: dryRun, if_absent: true };
           const pool = await call('POST', '/v1/pools', mapping, undefined, { node });
           warnings.push(...pool.warnings ?? []);
         }
