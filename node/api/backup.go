@@ -319,6 +319,9 @@ func (b *Backend) removeTarget(r request) (empty, error) {
 }
 
 func (b *Backend) planBackups(r request, plan BackupPlan) (BackupPlan, error) {
+	if plan.Off {
+		summarizeJob(r.Context(), "remove a backup schedule")
+	}
 	return b.Targets.PlanBackups(r.Context(), r.PathValue("place"), plan)
 }
 
