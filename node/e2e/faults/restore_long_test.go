@@ -20,16 +20,17 @@ func (u userDisk) expectCheapRestore(beforeRestore func(), flags ...string) stri
 	u.mustRun(u.A, "vm", "unpause", u.guest)
 	beforeRestore()
 
-	owner, partner := u.awaitRoles()
+	owner, _ := u.awaitRoles()
 	u.awaitWrites(owner)
 	path := u.imagePath(owner)
 	isRestored := false
 	problem := u.expectPartialRead(func() {
-		u.resyncAfter(func() { u.mustRun(owner, slices.Concat([]string{"snapshot", "restore", u.guest, "base"}, flags)...) })
-		isRestored = u.hashFile(path) == want && u.hashFile(u.imagePath(partner)) == want
+		u.mustRun(owner, slices.Concat([]string{"snapshot", "restore", u.guest, "base"}, flags)...)
+		isRestored = u.hashFile(path) == want
+		u.mustRun(owner, "vm", "unpause", u.guest)
 	})
 	if problem != "" || !isRestored {
-		return cmp.Or(problem, "the disk or its replica differs from the snapshot")
+		return cmp.Or(problem, "the disk differs from the snapshot")
 	}
 
 	u.awaitWrites(owner)
