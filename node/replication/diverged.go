@@ -46,12 +46,24 @@ const (
 // DivergedStore lists, retains, exports and removes a guest's diverged disks on this node.
 type DivergedStore struct {
 	localGuest
-	replicaMu    *sync.Mutex   // the Secondary's
-	ages         retentionAges // belongs to Prune
-	lastKnown    atomic.Value  // the last result of LastKnown
-	isKnownEmpty atomic.Bool   // that result was empty, and this node was a bystander
-	copyMu       task.Mutex    // held while images are built from the logs
+	replicaMu *sync.Mutex   // the Secondary's
+	ages      retentionAges // belongs to Prune
+	lastKnown atomic.Value  // the last result of LastKnown
+	copyMu    task.Mutex    // held while images are built from the logs
+
+	generation atomic.Uint64 // see noteAddition
+	lastEmpty  atomic.Pointer[emptyListing]
 }
+
+// emptyListing describes a listing that has found no diverged disks.
+type emptyListing struct {
+	generation   uint64
+	began        time.Time
+	wasBystander bool
+}
+
+// noteAddition must follow the creation of a directory of diverged disks. It outdates all earlier listings.
+func (s *DivergedStore) noteAddition() { s.generation.Add(1) }
 
 // List returns the guest's diverged disks on this node, newest epoch first.
 func (s *DivergedStore) List() ([]records.DivergedDisks, error) {
@@ -83,11 +95,26 @@ const listTimeout = 2 * time.Second
 
 // LastKnown is like DivergedStore.List, but returns the previous list if the storage hangs.
 // The node's status and its exchanges with other nodes must not wait for a dead mount.
-func (s *DivergedStore) LastKnown() ([]records.DivergedDisks, error) {
-	isBystander := s.guest.IsBystander() // its disks cannot diverge, so an empty list stays empty
-	if isBystander && s.isKnownEmpty.Load() {
-		return nil, nil
+func (s *DivergedStore) LastKnown() ([]records.DivergedDisks, error) { return s.listUnlessEmpty(0) }
+
+// Advertised is like LastKnown, but cheap enough for every exchange with another node. It may be late only
+// with diverged disks that a user has put there.
+func (s *DivergedStore) Advertised() ([]records.DivergedDisks, error) {
+	return s.listUnlessEmpty(advertisedMaxAge)
+}
+
+// advertisedMaxAge is less than the time between two periodic exchanges.
+const advertisedMaxAge = 10 * time.Second
+
+// listUnlessEmpty relies on an empty listing for maxAge. A bystander's disks cannot diverge, so its listing does not age.
+func (s *DivergedStore) listUnlessEmpty(maxAge time.Duration) ([]records.DivergedDisks, error) {
+	listing := &emptyListing{generation: s.generation.Load(), began: time.Now(), wasBystander: s.guest.IsBystander()}
+	if last := s.lastEmpty.Load(); last != nil && last.generation == listing.generation {
+		if (last.wasBystander && listing.wasBystander) || time.Since(last.began) < maxAge {
+			return nil, nil
+		}
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), listTimeout)
 	defer cancel()
 	list, err := disk.WithinDeadline(ctx, filepath.Join(s.guest.Layout.State, divergedDirPrefix), s.List)
@@ -96,7 +123,10 @@ func (s *DivergedStore) LastKnown() ([]records.DivergedDisks, error) {
 		return slices.Clone(list), nil
 	}
 	s.lastKnown.Store(slices.Clone(list))
-	s.isKnownEmpty.Store(isBystander && err == nil && len(list) == 0)
+	if err != nil || len(list) > 0 {
+		listing = nil
+	}
+	s.lastEmpty.Store(listing)
 	return list, err
 }
 

@@ -73,6 +73,7 @@ func (s *Secondary) beginLogs(number uint64, disks []records.DiskSize, mayBePrun
 	}
 
 	err := durable.FileSystem{}.MakeDir(dir)
+	s.Diverged.noteAddition()
 	if mayBePruned {
 		err = errors.Join(err, os.WriteFile(filepath.Join(dir, inSyncMarker), nil, 0o600))
 	}

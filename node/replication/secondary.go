@@ -95,7 +95,7 @@ func (s *Secondary) ExcludeReplica(change func() error) error {
 
 // standBy does the little that a bystander must do, and waits for a change. It needs no further goroutines.
 func (s *Secondary) standBy(ctx context.Context) {
-	s.Diverged.isKnownEmpty.Store(false)
+	s.Diverged.lastEmpty.Store(nil)
 	for _, changed := s.guest.Watch(); s.guest.IsBystander() && ctx.Err() == nil; _, changed = s.guest.Watch() {
 		s.RecheckHostPrerequisites()
 		s.discardUnneededCopy()

@@ -386,6 +386,7 @@ func (s *Secondary) clearForReplica(local records.LocalState, request records.Op
 	} else {
 		err = s.Diverged.preserveInPlace(dir, reused)
 	}
+	s.Diverged.noteAddition()
 	if err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}

@@ -35,7 +35,7 @@ func NewDiverged(base service.Base, policy replication.DivergedDiskRetentionPoli
 func (d *Diverged) Local() map[string][]records.DivergedDisks {
 	all := map[string][]records.DivergedDisks{}
 	for _, g := range d.Guests.List() {
-		list, err := g.Secondary.Diverged.LastKnown()
+		list, err := g.Secondary.Diverged.Advertised()
 		if err != nil {
 			g.Log.Warn("cannot list the diverged disks", "error", err)
 		}
