@@ -20,11 +20,18 @@ type Backend interface {
 	// ErrNotFound if the file does not exist.
 	Get(ctx context.Context, name string, offset, length int64) ([]byte, error)
 	// List calls the callback for every file below a directory. prefix ends with a slash.
+	// The sizes may be 0 if isListedWithoutSizes says so.
 	List(ctx context.Context, prefix string, each func(name string, size int64) error) error
 	// Remove removes a file. A missing file is not an error.
 	Remove(ctx context.Context, name string) error
 	// String describes the backend for messages.
 	String() string
+}
+
+// isListedWithoutSizes reports whether nobody needs the sizes in a directory. Each new snapshot lists these, and a size
+// costs a system call, or a round trip to a network share.
+func isListedWithoutSizes(prefix string) bool {
+	return prefix == snapshotsDir || prefix == indexDir || prefix == catalogDir
 }
 
 // readRange calls Get and reports media errors, such as a bad sector, as ErrDamaged.

@@ -209,6 +209,14 @@ func (d *DirectoryBackend) List(ctx context.Context, prefix string, visit func(n
 			if err != nil || !entry.Type().IsRegular() {
 				return err
 			}
+			name, err := filepath.Rel(d.Path, path)
+			if err != nil {
+				return err
+			}
+			if isListedWithoutSizes(prefix) {
+				found = append(found, file{name: name})
+				return nil
+			}
 			info, err := entry.Info()
 			if errors.Is(err, fs.ErrNotExist) {
 				return nil // removed concurrently
@@ -216,9 +224,8 @@ func (d *DirectoryBackend) List(ctx context.Context, prefix string, visit func(n
 			if err != nil {
 				return err
 			}
-			name, err := filepath.Rel(d.Path, path)
 			found = append(found, file{name, info.Size()})
-			return err
+			return nil
 		})
 		files = found
 		return err

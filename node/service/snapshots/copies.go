@@ -97,9 +97,16 @@ func (s *Stores) syncToNode(ctx context.Context, name string, local []storedSnap
 	if err != nil {
 		return err
 	}
+
+	isLocal, isRemote := map[string]bool{}, map[string]bool{}
+	for i := range local {
+		isLocal[local[i].ID] = true
+	}
+	for i := range remoteSnapshots {
+		isRemote[remoteSnapshots[i].ID] = true
+	}
 	for id, c := range copies {
-		gone := !slices.ContainsFunc(local, func(k storedSnapshot) bool { return k.ID == id }) &&
-			!slices.ContainsFunc(remoteSnapshots, func(o snapshot.Snapshot) bool { return o.ID == id })
+		gone := !isLocal[id] && !isRemote[id]
 		if (c.Remove || gone) && !partial { // if the node has unreadable snapshot records (partial), one may be this copy, so keep tracking it
 			if err := s.setCopyRecord(keys[id], nil); err != nil {
 				return err
@@ -107,7 +114,7 @@ func (s *Stores) syncToNode(ctx context.Context, name string, local []storedSnap
 		}
 	}
 	for _, snap := range missing {
-		if !slices.ContainsFunc(remoteSnapshots, func(o snapshot.Snapshot) bool { return o.ID == snap.ID }) {
+		if !isRemote[snap.ID] {
 			_, err = snap.store.Copy(ctx, snap.Snapshot, remoteStore, func(int64) {})
 		}
 		if err != nil {

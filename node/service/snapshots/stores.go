@@ -65,7 +65,7 @@ func (s *Stores) listLocal(ctx context.Context) (*snapshot.Store, []storedSnapsh
 	if err != nil {
 		s.Log.Warn("cannot read some snapshots", "error", err)
 	}
-	var all []storedSnapshot
+	all := make([]storedSnapshot, 0, len(list))
 	isListed := map[string]bool{} // a fetch and another node's copy may have arrived at once
 	for _, snap := range list {
 		if !isListed[snap.ID] && !snap.RecoveryPoint {
@@ -98,12 +98,18 @@ func (s *Stores) list(ctx context.Context) ([]storedSnapshot, error) {
 		})
 	}
 	queries.Wait()
+
+	positions := make(map[string]int, len(all))
+	for i := range all {
+		positions[all[i].ID] = i
+	}
 	for n, node := range nodes {
 		for _, snap := range lists[n] {
-			i := slices.IndexFunc(all, func(k storedSnapshot) bool { return k.ID == snap.ID })
+			i, isListed := positions[snap.ID]
 			switch {
 			case snap.RecoveryPoint:
-			case i < 0:
+			case !isListed:
+				positions[snap.ID] = len(all)
 				all = append(all, storedSnapshot{snap, stores[n], []string{node}})
 			case !all[i].isOn(node):
 				all[i].nodes = append(all[i].nodes, node)
