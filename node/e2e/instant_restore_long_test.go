@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -39,7 +38,7 @@ func TestInstantRestoreOverAPowerCut(t *testing.T) {
 // TestInstantRestoreOfAStoppedGuest stops a guest while its disks are streamed. It must start again without waiting for them,
 // and must become protected while it is stopped, also after a crash of the agent.
 func TestInstantRestoreOfAStoppedGuest(t *testing.T) {
-	b, image, _ := backUpLargeGuest(t, "4G")
+	b, image, release := backUpLargeGuest(t)
 	vmctl := func(args ...string) {
 		t.Helper()
 		_, err := b.A.RunVmctl(t.Context(), append(args, lab.GuestName)...)
@@ -56,21 +55,21 @@ func TestInstantRestoreOfAStoppedGuest(t *testing.T) {
 		b.must(err)
 		return v
 	}
-	killAndAwaitProgress := func() {
+	killAndAwaitStream := func() {
 		t.Helper()
 		vmctl("vm", "kill")
-		before := await("unfinished restore", func(v api.VM) bool { return v.Filling != nil })
-		await("progress", func(v api.VM) bool { return v.Filling != nil && v.Filling.Progress > before.Filling.Progress })
+		await("progress", func(v api.VM) bool { return v.State == "stopped" && v.Filling != nil && v.Filling.Progress > 0.9 })
 	}
 	for range 2 { // the second removal interrupts the stream
 		vmctl("vm", "rm", "--force")
 		b.recorder.ExpectSnapshotRestore()
 		vmctl("backup", "restore", "--instant")
-		killAndAwaitProgress()
+		killAndAwaitStream()
 	}
 	vmctl("vm", "start")
-	killAndAwaitProgress()
+	killAndAwaitStream()
 	b.must(errors.Join(b.A.KillAgent(), b.A.StartAgent(t.Context())))
+	release()
 	v := await("replica", func(v api.VM) bool {
 		return v.Filling == nil && v.State == "stopped" && v.Protection.Level == "resume" && v.Redundancy != nil && v.Redundancy.ReplicaCurrent
 	})
@@ -81,8 +80,9 @@ func TestInstantRestoreOfAStoppedGuest(t *testing.T) {
 	}
 }
 
-// backUpLargeGuest backs a guest up whose second disk is a copy of image, into the directory target.
-func backUpLargeGuest(t *testing.T, diskSize string) (_ *testbed, image, target string) {
+// backUpLargeGuest backs a guest up whose second disk is a copy of image. The data at the end of that disk cannot be read from the
+// target until release is called, so no restore completes earlier.
+func backUpLargeGuest(t *testing.T) (_ *testbed, image string, release func()) {
 	image = filepath.Join(t.TempDir(), "large.raw")
 	file, err := os.Create(image)
 	if err != nil {
@@ -98,20 +98,45 @@ func backUpLargeGuest(t *testing.T, diskSize string) (_ *testbed, image, target 
 	if _, err := file.WriteAt(end, 4<<30-int64(len(end))); err != nil || file.Close() != nil {
 		t.Fatal(err)
 	}
-	b := newTestbed(t, "--protection", "resume", "--disk", diskSize+",image="+image+",format=qcow2")
-	target = filepath.Join(t.TempDir(), "nas")
+	b := newTestbed(t, "--protection", "resume", "--disk", "4G,image="+image+",format=qcow2")
+	target := filepath.Join(t.TempDir(), "nas")
 	b.must(os.Mkdir(target, 0o700))
 	_, err = b.A.RunVmctl(t.Context(), "backup", "target", "add", "nas", "dir:"+target)
 	b.must(err)
+	packs := backUpInOwnPacks(b, target, end)
 	b.waitForSteps(20)
 	b.runBackup(b.A, "--no-memory")
-	return b, image, target
+
+	for _, pack := range packs { // a missing pack would count as damage, and not as an outage
+		b.must(errors.Join(os.Rename(pack, pack+"-away"), os.Mkdir(pack, 0o700)))
+	}
+	return b, image, func() {
+		for _, pack := range packs {
+			b.must(errors.Join(os.Remove(pack), os.Rename(pack+"-away", pack)))
+		}
+	}
+}
+
+// backUpInOwnPacks stores data in an empty target, and returns its packs. Later backups refer to them.
+func backUpInOwnPacks(b *testbed, target string, data []byte) []string {
+	image := filepath.Join(b.t.TempDir(), "data.raw")
+	b.must(os.WriteFile(image, data, 0o600))
+	for _, command := range []string{
+		"vm create data --memory 32M --protection none --disk image=" + image, "backup run data", "vm rm data --force",
+	} {
+		_, err := b.A.RunVmctl(b.t.Context(), strings.Fields(command)...)
+		b.must(err)
+	}
+
+	packs, err := filepath.Glob(filepath.Join(target, "packs", "*", "*"))
+	b.must(err)
+	return packs
 }
 
 // instantRestore runs an instant restore and interrupts it with cut. boots tells whether the
 // interruption reboots the guest.
 func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
-	b, _, target := backUpLargeGuest(t, "257G") // the guest boots before such a disk is streamed
+	b, _, release := backUpLargeGuest(t)
 	_, err := b.A.RunVmctl(t.Context(), "backup", "restore", lab.GuestName, "--instant")
 	if err == nil || !strings.Contains(err.Error(), "the guest still exists") {
 		t.Errorf("instant restore of an existing guest: got %v, want a refusal", err)
@@ -128,7 +153,6 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 	b.must(err)
 	t.Logf("first guest output %v after the command", runPeriod.FirstSeen.Sub(began).Round(time.Millisecond))
 
-	b.must(os.Rename(target, target+"-away"))
 	v, err := b.A.GetTestGuest(t.Context())
 	b.must(err)
 	if v.UUID != b.vm.UUID {
@@ -146,21 +170,13 @@ func instantRestore(t *testing.T, cut func(*lab.Host) error, boots bool) {
 			t.Errorf("%q: %v", c, err)
 		}
 	}
-	// The image repeats one chunk, which is cached. Only the data at its end needs the target.
-	_, err = b.A.WaitForGuestState(t.Context(), 3*time.Minute, func(v api.VM) error {
-		if v.Filling != nil && v.Filling.Progress < 0.95 && !bytes.Contains(b.logOf(b.A), []byte("waits for its disks")) {
-			return fmt.Errorf("only %.0f %% is streamed", 100*v.Filling.Progress)
-		}
-		return nil
-	})
-	b.must(err)
 	b.waitForAlarm(b.A, "backup-needed", true)
 	if boots {
 		b.recorder.ExpectSnapshotRestore()
 	}
 	interrupted := time.Now()
 	b.must(cut(b.A))
-	b.must(os.Rename(target+"-away", target))
+	release()
 	if boots {
 		runPeriod, err = b.recorder.WaitForGuestRunningOn(t.Context(), b.A.Name, interrupted, time.Minute)
 		b.must(err)

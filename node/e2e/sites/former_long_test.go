@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/node/task"
 	"vmctl/packaging/lab"
 	"vmctl/vm/wait"
@@ -20,7 +21,11 @@ import (
 // editDisk writes a text into a stopped guest's image, as another program would.
 func (w *world) editDisk(h *lab.Host, text string) {
 	w.Helper()
-	d := w.awaitGuest(h, till, lab.GuestInState("stopped")).Disks[0]
+	w.editDiskFile(w.awaitGuest(h, till, lab.GuestInState("stopped")).Disks[0], text)
+}
+
+func (w *world) editDiskFile(d api.DiskFile, text string) {
+	w.Helper()
 	pattern := filepath.Join(w.TempDir(), "pattern")
 	w.must(os.WriteFile(pattern, fmt.Appendf(nil, "%-16s", text), 0o600))
 	if out, err := exec.Command("qemu-io", "-f", string(d.Format), "-c", "write -s "+pattern+" 400k 4k", d.Path).CombinedOutput(); err != nil {
@@ -56,19 +61,21 @@ func (w *world) checkNothingIsLeft(h *lab.Host) {
 	}
 }
 
-// TestHQKeepsItsGuestUntilTheFirstPoint has a disk so large that the shop streams it late, and takes no point meanwhile.
+// TestHQKeepsItsGuestUntilTheFirstPoint ends hq's agent right after a move, so that it receives no point while its disk is edited.
 func TestHQKeepsItsGuestUntilTheFirstPoint(t *testing.T) {
 	w := newSmallWorld(t)
-	w.replicateIdle(till, "--disk", "257G")
+	w.replicateIdle(till)
 	w.moveToHQ()
 	w.run(w.hq, "vm", "start", till)
 	w.must(os.Chtimes(w.awaitGuest(w.A, till, isStreamed).Disks[0].Path, time.Time{}, time.Now()))
+	former := w.awaitGuest(w.hq, till, isStreamed).Disks[0]
 	w.run(w.A, "dr", "move", till, "--from", "hq", "--timeout", "1s")
+	w.must(w.hq.KillAgent())
 	if out := w.run(w.A, "snapshot", "ls"); strings.Contains(out, "replaced") {
 		t.Error("a snapshot keeps disks whose content has not changed")
 	}
-	w.awaitProblem(w.hq, till, "streamed")
-	w.editDisk(w.hq, "edited")
+	w.editDiskFile(former, "edited")
+	w.must(w.hq.StartAgent(t.Context()))
 	w.awaitOutput("[]", w.hq, "--output", "json", "vm", "ls")
 	if out := w.run(w.hq, "snapshot", "ls"); !strings.Contains(out, "replaced-3") {
 		t.Error("hq has removed an edited disk")
