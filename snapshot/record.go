@@ -133,9 +133,9 @@ func GenerateName(prefix string, at time.Time, taken func(name string) bool) str
 
 // NearestAncestorID returns the first ID in ancestorIDs that belongs to an existing snapshot, or ""
 // if there is none. ancestorIDs must be ordered nearest ancestor first.
-func NearestAncestorID(existing []Snapshot, ancestorIDs []string) string {
+func NearestAncestorID(exists func(id string) bool, ancestorIDs []string) string {
 	for _, id := range ancestorIDs {
-		if slices.ContainsFunc(existing, func(s Snapshot) bool { return s.ID == id }) {
+		if exists(id) {
 			return id
 		}
 	}

@@ -100,15 +100,18 @@ func TestTree(t *testing.T) {
 		}
 		all = append(all, s)
 	}
+	isIn := func(list []Snapshot) func(string) bool {
+		return func(id string) bool { return slices.ContainsFunc(list, func(s Snapshot) bool { return s.ID == id }) }
+	}
 	last := all[3]
-	if got := NearestAncestorID(all, last.Before); got != "c" {
+	if got := NearestAncestorID(isIn(all), last.Before); got != "c" {
 		t.Errorf("the nearest ancestor of d is %q, want c", got)
 	}
 	left := slices.DeleteFunc(slices.Clone(all), func(s Snapshot) bool { return s.ID == "b" || s.ID == "c" })
-	if got := NearestAncestorID(left, last.Before); got != "a" {
+	if got := NearestAncestorID(isIn(left), last.Before); got != "a" {
 		t.Errorf("without b and c, the nearest ancestor of d is %q, want a", got)
 	}
-	if got := NearestAncestorID(nil, last.Before); got != "" {
+	if got := NearestAncestorID(isIn(nil), last.Before); got != "" {
 		t.Errorf("without other snapshots, the nearest ancestor of d is %q, want none", got)
 	}
 	long := last

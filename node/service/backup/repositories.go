@@ -94,6 +94,7 @@ type cachedRepository struct {
 	backend    repository.Backend
 	header     []byte // the repository's header; a change means that another disk is mounted at the target's path
 	repository *repository.Repository
+	store      *snapshot.Store // of repository; it keeps the decoded records
 	keyInUse   string
 }
 
@@ -213,16 +214,13 @@ func (rp *Repositories) add(ctx context.Context, p records.BackupTarget, backend
 	}
 	rp.mu.Lock()
 	defer rp.mu.Unlock()
-	rp.open[p.Name] = cachedRepository{p, backend, header, r, key}
+	rp.open[p.Name] = cachedRepository{p, backend, header, r, snapshot.NewStore(r), key}
 	return rp.open[p.Name], nil
 }
 
 func (rp *Repositories) store(ctx context.Context, p records.BackupTarget) (*snapshot.Store, error) {
-	r, err := rp.get(ctx, p)
-	if err != nil {
-		return nil, err
-	}
-	return snapshot.NewStore(r), nil
+	cached, err := rp.load(ctx, p)
+	return cached.store, err
 }
 
 // openOrInit opens the target's repository, or initializes one if none exists. If a new repository

@@ -44,3 +44,18 @@ func TestDeletedLockedRepositoryIsNotReplaced(t *testing.T) {
 	options.Name, options.URL = "next", options.URL+"2"
 	b.addTarget(options, new(lockSeconds))
 }
+
+// A store keeps its decoded records, which each backup needs.
+func TestTargetKeepsItsStore(t *testing.T) {
+	t.Parallel()
+	b := newFixture(t)
+	b.addDirectoryTarget("nas")
+
+	first, err := b.repos.store(t.Context(), b.target("nas"))
+	b.Must(err)
+	second, err := b.repos.store(t.Context(), b.target("nas"))
+	b.Must(err)
+	if first != second {
+		t.Error("each use has a new store")
+	}
+}

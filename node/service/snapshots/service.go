@@ -99,19 +99,26 @@ func (s *Service) view(list []storedSnapshot, snap storedSnapshot) api.Snapshot 
 	for _, d := range snap.Disks {
 		v.Disks = append(v.Disks, api.SnapshotDisk{Name: d.Name, Size: d.Size})
 	}
-	var snapshots []snapshot.Snapshot
-	for _, k := range list {
-		snapshots = append(snapshots, k.Snapshot)
-	}
-	if parent := snapshot.NearestAncestorID(snapshots, snap.Before); parent != "" {
+	exists := func(id string) bool { return indexOfID(list, id) >= 0 }
+	if parent := snapshot.NearestAncestorID(exists, snap.Before); parent != "" {
 		v.ParentID = parent
-		v.Parent = snapshots[slices.IndexFunc(snapshots, func(s snapshot.Snapshot) bool { return s.ID == parent })].Name
+		v.Parent = list[indexOfID(list, parent)].Name
 	}
 	if g := s.Guests.Get(snap.VM); g != nil {
 		now := g.State()
-		v.VM, v.Current = now.Record().Spec.Name, snapshot.NearestAncestorID(snapshots, now.Record().Snapshots) == snap.ID
+		v.VM, v.Current = now.Record().Spec.Name, snapshot.NearestAncestorID(exists, now.Record().Snapshots) == snap.ID
 	}
 	return v
+}
+
+// indexOfID does without slices.IndexFunc, which would copy each of the large elements.
+func indexOfID(list []storedSnapshot, id string) int {
+	for i := range list {
+		if list[i].ID == id {
+			return i
+		}
+	}
+	return -1
 }
 
 // RemoveSnapshot removes the named snapshot from all nodes.
