@@ -26,7 +26,8 @@ func TestInstantRestoreCopiesTheUEFIVariablesFirst(t *testing.T) {
 	n := agenttest.New(t)
 	n.InstallQEMUImg()
 
-	_, err := restorerWithBackup(n, snapshot.Record{Spec: spec}).RestoreBackup(t.Context(), "office", api.BackupRestoreOptions{Instant: true, Start: true}, ignoreWork)
+	restorer := restorerWithBackup(n, snapshot.Record{Spec: spec})
+	_, err := restorer.RestoreBackup(t.Context(), "office", api.BackupRestoreOptions{Instant: true, Start: true}, ignoreWork)
 	n.WantRefusal(err, api.Failed, "the stand-in for QEMU cannot run a guest with disks")
 
 	g := n.Guests.Get(spec.UUID)
@@ -37,8 +38,10 @@ func TestInstantRestoreCopiesTheUEFIVariablesFirst(t *testing.T) {
 		t.Error("the flash is not a raw copy of the backup's")
 	}
 
+	sources, end := restorer.instant.beginServing(g, *g.State().Record().InstantRestore, nil)
+	defer end()
 	var streamed []int
-	n.Must(streamDisks(t.Context(), g, func(_ context.Context, i int, _ func(done, total int64)) error {
+	n.Must(streamDisks(t.Context(), g, sources, func(_ context.Context, i int, _ vm.Stream) error {
 		streamed = append(streamed, i)
 		return nil
 	}))
