@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,6 +39,7 @@ const (
 type Store struct {
 	repository *repository.Repository
 	finishAt   atomic.Pointer[time.Time] // when to finish the last prune; nil if it is complete
+	records    recordCache
 }
 
 // NewStore returns a Store that uses r.
@@ -163,8 +165,8 @@ func (s *Store) findBase(ctx context.Context, t PutRequest) (*repository.Snapsho
 // find returns the guest's snapshot with that ID, or nil if it is absent or unreadable.
 func (s *Store) find(ctx context.Context, vm, id string) *repository.Snapshot {
 	all, _ := s.repository.Snapshots(ctx) // an unreadable snapshot counts as absent
-	for i, stored := range all {
-		if snap, err := FromRepositorySnapshot(stored); err == nil && snap.ID == id && snap.VM == vm {
+	for i, record := range s.records.decode(all) {
+		if record.err == nil && record.snapshot.ID == id && record.snapshot.VM == vm {
 			return &all[i]
 		}
 	}
@@ -280,13 +282,13 @@ func FromRepositorySnapshot(stored repository.Snapshot) (s Snapshot, err error) 
 // snapshots together with an error; see UnreadableSnapshotKeys.
 func (s *Store) List(ctx context.Context) (list []Snapshot, err error) {
 	all, err := s.repository.Snapshots(ctx)
-	for _, stored := range all {
-		snap, bad := FromRepositorySnapshot(stored)
-		if bad != nil {
-			err = errors.Join(err, repository.UnreadableSnapshotError{ID: stored.ID, Err: bad})
+	list = slices.Grow(list, len(all))
+	for i, record := range s.records.decode(all) {
+		if record.err != nil {
+			err = errors.Join(err, repository.UnreadableSnapshotError{ID: all[i].ID, Err: record.err})
 			continue
 		}
-		list = append(list, snap)
+		list = record.appendTo(list)
 	}
 	return list, err
 }
