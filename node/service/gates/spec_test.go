@@ -328,6 +328,7 @@ func TestSpecGate(t *testing.T) {
 			"node/replication.localImages.RecordDiskSize":     "it notes the size that a disk has",
 			"node/service/migration.migrationJob.reserveLive": "it changes only the level, and only for the migration",
 			"node/records.Guest.SetSpec":                      "it stores nothing",
+			"node/records.Guest.withEachSpec":                 "it withholds or restores the secrets of a spec that has passed the gate",
 			"node/guest.Manager.NewGuest":                     "it stores nothing",
 		},
 	}.run(t)
