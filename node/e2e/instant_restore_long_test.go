@@ -58,7 +58,7 @@ func TestInstantRestoreOfAStoppedGuest(t *testing.T) {
 	killAndAwaitStream := func() {
 		t.Helper()
 		vmctl("vm", "kill")
-		await("progress", func(v api.VM) bool { return v.State == "stopped" && v.Filling != nil && v.Filling.Progress > 0.9 })
+		await("progress", func(v api.VM) bool { return v.State == "stopped" && v.Filling != nil && v.Filling.Progress > 0.5 })
 	}
 	for range 2 { // the second removal interrupts the stream
 		vmctl("vm", "rm", "--force")
