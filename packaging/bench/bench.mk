@@ -31,7 +31,7 @@ bench-failover: PACKAGES += systemd-container
 bench-failover: deps guest ## failover, beside Pacemaker
 	go run ./packaging/bench failover $(FAILOVER)
 
-# Replication at rest, on a full host, and under a guest at native speed: eight minutes.
+# Replication at rest, on a full host, and under a guest at native speed: a quarter of an hour.
 # ENGINE="-parts disk,wide" measures some rows, and ENGINE=-before the latest release.
 ENGINE ?=
 .PHONY: bench-engine
