@@ -2,10 +2,8 @@ package snapshot
 
 import (
 	"context"
-	"maps"
 	"slices"
 
-	"vmctl/snapshot/repository"
 	"vmctl/store/sparse"
 )
 
@@ -70,14 +68,4 @@ func (s *Store) RestoreDiskRanges(ctx context.Context, snapshotKey, diskName str
 		return err
 	}
 	return stream.WriteTo(zeroedTarget{to, onWrite}, ranges)
-}
-
-// WithoutDiskData returns the ranges for a VerifyReused that reads only the hash trees of the snapshot's disks.
-func (s Snapshot) WithoutDiskData(reused repository.ReusedRanges) repository.ReusedRanges {
-	left := repository.ReusedRanges{}
-	maps.Copy(left, reused)
-	for _, d := range s.Disks {
-		left[diskPart+d.Name] = nil
-	}
-	return left
 }

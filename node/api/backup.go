@@ -268,8 +268,6 @@ type BackupRestoreOptions struct {
 	Instant bool `json:"instant,omitempty"`
 	// AcceptLoss restores zeroes where no copy of the data is intact.
 	AcceptLoss bool `json:"accept_loss,omitempty"`
-	// Full writes all of the disks, and not only what is known to differ.
-	Full bool `json:"full,omitempty"`
 
 	DiscardCurrent bool `json:"discard_current,omitempty"` // do not snapshot the current state first
 	NoMemory       bool `json:"no_memory,omitempty"`       // boot instead of resuming

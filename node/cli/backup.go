@@ -186,7 +186,6 @@ func backupRestoreCommand() *cli.Command {
 			&cli.BoolFlag{Name: "no-memory", Usage: "restore only the disks; the guest boots instead of resuming", DisableDefaultText: true},
 			acceptLossFlag(),
 			&cli.BoolFlag{Name: "discard-current", Usage: "do not save the guest's current state as a snapshot first", DisableDefaultText: true},
-			fullRestoreFlag(),
 			recoveryCPUsFlag(), recoveryMemoryFlag(),
 			forceFlag("skip the checks of bridges, free memory and space"),
 		},
@@ -215,7 +214,7 @@ func backupRestore(c *cli.Context) error {
 	work, err := backupClient(c).Restore(c.Context, args[0], api.BackupRestoreOptions{
 		ID: c.String("id"), Place: c.String("from"), Origin: c.String("origin"), As: c.String("as"), Start: c.Bool("start"), Instant: c.Bool("instant"),
 		NoMemory: c.Bool("no-memory"), DiscardCurrent: c.Bool("discard-current"), Force: c.Bool("force"), GuestSize: size,
-		AcceptLoss: c.Bool("accept-loss"), Full: c.Bool("full"),
+		AcceptLoss: c.Bool("accept-loss"),
 	}, onProgress)
 	done()
 	if err != nil {

@@ -275,16 +275,12 @@ func snapshotRestoreCommand() *cli.Command {
 		Flags: []cli.Flag{
 			acceptLossFlag(),
 			&cli.BoolFlag{Name: "discard-current", Usage: "do not save the guest's current state as a snapshot first", DisableDefaultText: true},
-			fullRestoreFlag(),
+			&cli.BoolFlag{Name: "full", Usage: "rewrite the unchanged blocks too, if a drive may have damaged them", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "no-memory", Usage: "restore only the disks; the guest boots instead of resuming", DisableDefaultText: true},
 			forceFlag("skip the checks of free space, failover capacity, networks and removed disks"),
 		},
 		Action: snapshotRestore,
 	}
-}
-
-func fullRestoreFlag() cli.Flag {
-	return &cli.BoolFlag{Name: "full", Usage: "rewrite the unchanged blocks too, if a drive may have damaged them", DisableDefaultText: true}
 }
 
 func snapshotRestore(c *cli.Context) error {

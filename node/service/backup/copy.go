@@ -73,13 +73,7 @@ func (ts *Targets) copyToTarget(ctx context.Context, p records.BackupTarget, sna
 
 // fetch copies a backup into the local snapshot store and verifies it. The copy reuses blocks that
 // the store already has. If any of those are damaged, fetch repairs them from the backup target.
-func (ts *Targets) fetch(ctx context.Context, found storedBackup, progress func(read int64)) (snapshot.Snapshot, error) {
-	return ts.fetchFor(ctx, found, false, progress)
-}
-
-// fetchFor is fetch. If the backup reverts a guest, it does not verify the disks' blocks that the store already has: the restore
-// reads only those that differ, and gets a spare from the target for any that is damaged.
-func (ts *Targets) fetchFor(ctx context.Context, found storedBackup, reverts bool, progress func(read int64)) (snap snapshot.Snapshot, err error) {
+func (ts *Targets) fetch(ctx context.Context, found storedBackup, progress func(read int64)) (snap snapshot.Snapshot, err error) {
 	local, err := ts.repos.local.Open(ctx)
 	if err != nil {
 		return snap, err
@@ -87,9 +81,6 @@ func (ts *Targets) fetchFor(ctx context.Context, found storedBackup, reverts boo
 	snap, reused, err := ts.download(ctx, found, local, progress)
 	if err != nil {
 		return snap, err
-	}
-	if reverts {
-		reused = snap.WithoutDiskData(reused)
 	}
 	if _, err = local.VerifyReused(ctx, snap.Key, reused, progress); !errors.Is(err, repository.ErrDamaged) {
 		return snap, err

@@ -203,7 +203,8 @@ func (rs *Restorer) restore(ctx context.Context, found storedBackup, o api.Backu
 	}
 	defer func() { work.Lost = lost }()
 	snapshotProgress := func(s api.SnapshotProgress) { work.SnapshotProgress = s; progress(work) }
-	restore := api.RestoreOptions{DiscardCurrent: o.DiscardCurrent, NoMemory: o.NoMemory, Force: o.Force, GuestSize: o.GuestSize, Full: o.Full}
+	// A backup is the remedy for a drive that has damaged blocks unnoticed, so none counts as unchanged.
+	restore := api.RestoreOptions{DiscardCurrent: o.DiscardCurrent, NoMemory: o.NoMemory, Force: o.Force, GuestSize: o.GuestSize, Full: true}
 	g := rs.Guests.Get(found.VM)
 	switch {
 	case o.As != "":

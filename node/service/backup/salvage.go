@@ -27,8 +27,7 @@ func (ts *Targets) fetchOrSalvage(ctx context.Context, found storedBackup, o api
 		}
 	}
 
-	reverts := o.As == "" && ts.Guests.Get(found.VM) != nil
-	snap, err := ts.fetchFor(ctx, found, reverts, progress)
+	snap, err := ts.fetch(ctx, found, progress)
 	if errors.Is(err, repository.ErrDamaged) && !errors.Is(err, repository.ErrUnreachable) {
 		err = api.Errorf(api.Failed, "%s", oneLine(err)).
 			WithHint("Choose another backup with --id, or restore what is intact with --accept-loss, which lists the lost ranges.")

@@ -219,25 +219,6 @@ func TestRestoreCostsWhatDiffers(t *testing.T) {
 	}
 }
 
-func TestRestoreOfABackupCostsWhatDiffers(t *testing.T) {
-	withModelledGuest(t, 2, 0, func(t *testing.T, m *modelledGuest) {
-		client := api.BackupClient{Client: m.A.Client}
-		_, err := client.AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + t.TempDir()})
-		m.Must(err)
-		_, err = client.Run(t.Context(), "db", api.BackupOptions{Place: "nas"}, agenttest.IgnoreProgress)
-		m.Must(err)
-		backedUp := cloneDisks(m.disks)
-		m.write(0, chunk, m.randomBytes(chunk))
-		m.wantContent()
-
-		work, err := client.Restore(t.Context(), "db", api.BackupRestoreOptions{}, agenttest.IgnoreProgress)
-		m.Must(err)
-		m.disks = backedUp
-		m.wantCost(work.DoneBytes, chunk)
-		m.wantContent()
-	})
-}
-
 // randomChange returns a range of a disk with new content, which is zero in one case of four.
 func (m *modelledGuest) randomChange() (disk, offset int, data []byte) {
 	disk = m.random.IntN(len(m.disks))
@@ -419,7 +400,7 @@ func TestRestoreUndoesWritesThatFollowItsEstimate(t *testing.T) {
 }
 
 func TestFullRestoreRepairsUntrackedDamage(t *testing.T) {
-	for _, command := range []string{"snapshot restore db first", "backup restore db"} {
+	for _, command := range []string{"snapshot restore db first --full", "backup restore db"} {
 		withModelledGuest(t, 2, 0, func(t *testing.T, m *modelledGuest) {
 			m.snapshot("first")
 			client := api.BackupClient{Client: m.A.Client}
@@ -429,7 +410,7 @@ func TestFullRestoreRepairsUntrackedDamage(t *testing.T) {
 
 			m.Must(overwrite(m.pathOn(m.A, 0), chunk, []byte("rot")))
 			m.Must(m.guest().Ledger().UpdateImageFingerprint("disk0"))
-			clitest.MustRun(m.A, "vmctl "+command+" --full")
+			clitest.MustRun(m.A, "vmctl "+command)
 			m.wantContent()
 		})
 	}
