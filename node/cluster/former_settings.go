@@ -17,7 +17,7 @@ type inheritance struct {
 	Cluster  string   `msgpack:"cluster"`
 	Settings []string `msgpack:"settings"`
 	Backups  []string `msgpack:"backups"`
-	// isReplaceable says that the site is known to go on, with its own copy of the backup keys.
+	// isReplaceable is set if the cluster has removed this node, and so still has the backup keys.
 	isReplaceable bool
 }
 

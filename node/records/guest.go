@@ -149,7 +149,7 @@ type Migration struct {
 }
 
 // NewerThan reports whether guest record r supersedes other. Of two copies of the same version, the
-// one with the secrets wins, and then the one with more settings, because a node on an older release drops
+// one with the secrets wins, and then the one with more settings, because a node on the previous release drops
 // unknown settings from its copy.
 func (r Guest) NewerThan(other Guest) bool {
 	if r.Epoch != other.Epoch || r.Version != other.Version {

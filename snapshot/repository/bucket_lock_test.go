@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"path"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -177,7 +178,7 @@ func TestInterruptedRenewalIsRepeated(t *testing.T) {
 func TestExpireFreesOnlyEndedLocks(t *testing.T) {
 	t.Parallel()
 	s, kept, pruned := newLockSite(t), noise(1, 64<<10), noise(2, 256<<10)
-	foreign := []string{"site/packs/notes.txt", "site/work/other/" + newID(), "site/vmctl-repository-2"}
+	foreign := []string{"site/packs/notes.txt", path.Join("site", "work", "other", newID()), "site/vmctl-repository-2"}
 	for _, key := range foreign {
 		s.fake.Store(key, nil)
 		s.fake.Store(key, nil)

@@ -231,7 +231,8 @@ func TestUnsyncedLimitFollowsTheDrive(t *testing.T) {
 	if s.limit != maxUnsyncedLimit {
 		t.Errorf("a fast drive has a limit of %d bytes", s.limit)
 	}
-	if s.finish(syncBatch{position: s.synced + 64<<20}, 4*time.Second); s.limit != 16<<20 {
+	s.finish(syncBatch{position: s.synced + 64<<20}, 4*time.Second)
+	if s.limit != 16<<20 {
 		t.Errorf("a drive that stores 16 MiB/s has a limit of %d bytes", s.limit)
 	}
 }

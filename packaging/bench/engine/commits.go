@@ -135,7 +135,7 @@ func isDurableIfWanted(view api.VM) error {
 	return lab.ReplicaSynced(view)
 }
 
-// commitInTurn returns the commits per second, and the share of the time for which the guest's clock stood still.
+// commitInTurn returns the commits per second, and the share of the time for which the guest was paused.
 func commitInTurn(client *native.Requester, guest server, span time.Duration) (rate, paused float64, _ error) {
 	first, err := native.ReadCounters(guest.RAMFile)
 	if err != nil {
