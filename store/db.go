@@ -48,6 +48,7 @@ type DB struct {
 
 	broken  atomic.Pointer[error] // set once: the reason why writes are rejected
 	backups sync.Mutex            // serializes backups, which remove each other's temporary files
+	readers atomic.Int64          // the open read-only transactions
 	batcher batcher
 	close   sync.Once
 }
@@ -135,6 +136,8 @@ func (db *DB) View(fn func(*Tx) error) (err error) {
 	if why := db.broken.Load(); why != nil && errors.Is(*why, ErrCorrupt) {
 		return *why
 	}
+	db.readers.Add(1)
+	defer db.readers.Add(-1)
 	defer db.recoverDamage(&err, damageOnly)()
 	return db.begin(false, func(tx *Tx) error { return fn(tx) })
 }
