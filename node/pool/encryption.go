@@ -31,12 +31,17 @@ func (m *Manager) EncryptedFiles() []string {
 	return nil
 }
 
+// IsPoolEncrypted reports whether a pool is known to be encrypted, as of the last Refresh.
+func (m *Manager) IsPoolEncrypted(name string) bool {
+	status, _ := m.Statuses().Find(name)
+	return status.IsEncrypted
+}
+
 // IsEncrypted reports whether a file, which need not exist yet, is known to be on encrypted storage. For a file in a pool, that
 // is as of the last Refresh.
 func (m *Manager) IsEncrypted(ctx context.Context, path string) bool {
 	if name := m.Of(path); name != "" {
-		status, _ := m.Statuses().Find(name)
-		return status.IsEncrypted
+		return m.IsPoolEncrypted(name)
 	}
 	if m == nil || m.IsEncryptedAt == nil {
 		return false
@@ -55,11 +60,15 @@ func (m *Manager) IsEncrypted(ctx context.Context, path string) bool {
 
 // UnencryptedText says why a copy of a guest's disk, or of its GuestFiles, may not go to a place, and how the user can allow it.
 func UnencryptedText(guest, diskName, place string) string {
+	return fmt.Sprintf("%s; `vmctl vm set %s --allow-unencrypted` accepts that", ExposureText(diskName, place), guest)
+}
+
+// ExposureText is UnencryptedText without the remedy.
+func ExposureText(diskName, place string) string {
 	what := "disk " + diskName
 	if diskName == GuestFiles {
 		what = "its spec, boot files and snapshots"
 		place = "the state directory of " + place
 	}
-	return fmt.Sprintf("%s would go from encrypted storage to %s, which is not known to be encrypted; "+
-		"`vmctl vm set %s --allow-unencrypted` accepts that", what, place, guest)
+	return fmt.Sprintf("%s would go from encrypted storage to %s, which is not known to be encrypted", what, place)
 }

@@ -83,17 +83,11 @@ func (s *partnerClient) checkKnowsEncryption(ctx context.Context) error {
 
 // encryptedDisks returns the disks of spec whose new copies must be on encrypted storage, because they are here. They may
 // include pool.GuestFiles.
-func (s *partnerClient) encryptedDisks(ctx context.Context, spec specs.Spec) (names []string) {
+func (s *partnerClient) encryptedDisks(ctx context.Context, spec specs.Spec) []string {
 	if spec.Protection.AllowUnencrypted {
 		return nil
 	}
-
-	for _, d := range spec.LocalDisks() {
-		if s.host.Pools.IsEncrypted(ctx, s.guest.DiskFile(d).Path) {
-			names = append(names, d.Name)
-		}
-	}
-	return append(names, s.host.Pools.EncryptedFiles()...)
+	return s.guest.EncryptedDisks(ctx, spec)
 }
 
 // firstContactWait is how long a new agent waits for its partner. Its lease may have come from the third vote.

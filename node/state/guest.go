@@ -153,6 +153,16 @@ func (g *Guest) DiskFile(d specs.Disk) vm.DiskFile {
 	return g.DiskLayout().DiskFile(d, g.State().local.Replica)
 }
 
+// EncryptedDisks returns the names of the disks of spec that this host has on encrypted storage. They may include pool.GuestFiles.
+func (g *Guest) EncryptedDisks(ctx context.Context, spec specs.Spec) (names []string) {
+	for _, d := range spec.LocalDisks() {
+		if g.host.Pools.IsEncrypted(ctx, g.DiskFile(d).Path) {
+			names = append(names, d.Name)
+		}
+	}
+	return append(names, g.host.Pools.EncryptedFiles()...)
+}
+
 // MergeRecord applies an already stored record if it is newer than the current one. Records may
 // arrive out of order.
 func (g *Guest) MergeRecord(record records.Guest) {

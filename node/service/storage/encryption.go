@@ -14,23 +14,17 @@ import (
 
 // EncryptedDisks returns the names of the disks that this node has, as the owner or as a replica, on encrypted storage. They
 // may include pool.GuestFiles.
-func (s *Service) EncryptedDisks(ctx context.Context, g *guest.Guest) (names []string) {
+func (s *Service) EncryptedDisks(ctx context.Context, g *guest.Guest) []string {
 	if !g.IsOwner() && !g.State().LocalState().HasDisks() {
 		return nil
 	}
-
-	for _, d := range g.Spec().LocalDisks() {
-		if s.pools.IsEncrypted(ctx, g.DiskFile(d).Path) {
-			names = append(names, d.Name)
-		}
-	}
-	return append(names, s.pools.EncryptedFiles()...)
+	return g.EncryptedDisks(ctx, g.Spec())
 }
 
 // DisksInEncryptedPools is like EncryptedDisks for a spec, whose guest need not exist yet.
 func (s *Service) DisksInEncryptedPools(spec specs.Spec) (names []string) {
 	for _, d := range spec.LocalDisks() {
-		if status, _ := s.pools.Statuses().Find(s.PoolOfNewDisk(d)); status.IsEncrypted {
+		if s.pools.IsPoolEncrypted(s.PoolOfNewDisk(d)) {
 			names = append(names, d.Name)
 		}
 	}
