@@ -26,11 +26,11 @@ func Validate(s specs.Spec, h Host) error {
 
 // checkFiles checks the files on this host that the spec names.
 func checkFiles(s specs.Spec, f *specs.Problems) {
-	checkFile(f, "kernel", s.Kernel)
-	checkFile(f, "initrd", s.Initrd)
+	checkFile(f, "kernel", "kernel", s.Kernel)
+	checkFile(f, "initrd", "initrd", s.Initrd)
 	for _, d := range s.CDROMs {
 		if _, err := CheckISO(d.Image); d.Image != "" && err != nil {
-			f.Add("cdrom: %v", err)
+			f.AddAt("cdroms.image", "cdrom: %v", err)
 		}
 	}
 	// A flash disk with its own image or path needs no firmware on the host.
@@ -43,7 +43,7 @@ func checkFiles(s specs.Spec, f *specs.Problems) {
 		f.Add("tpm: %v", err)
 	}
 	for _, d := range s.Disks {
-		checkFile(f, fmt.Sprintf("disk %q: image", d.Name), d.Image)
+		checkFile(f, "disks.image", fmt.Sprintf("disk %q: image", d.Name), d.Image)
 		if disk.IsHostDevice(d.Path) {
 			if err := cmp.Or(disk.CheckDeviceName(d.Path), disk.CheckDeviceUnused(d.Path)); err != nil {
 				f.Add("disk %q: path: %v", d.Name, err)
@@ -52,7 +52,7 @@ func checkFiles(s specs.Spec, f *specs.Problems) {
 			}
 			continue
 		}
-		magic := checkFile(f, fmt.Sprintf("disk %q: path", d.Name), d.Path)
+		magic := checkFile(f, "disks.path", fmt.Sprintf("disk %q: path", d.Name), d.Path)
 		// A qcow2 image opened as raw shows the guest garbage. A raw image opened as qcow2 would
 		// let the guest write a header that refers to a host file.
 		if isQcow2 := bytes.Equal(magic, []byte("QFI\xfb")); magic != nil && d.Format != "" && isQcow2 != (d.Format == specs.FormatQcow2) {
@@ -63,7 +63,7 @@ func checkFiles(s specs.Spec, f *specs.Problems) {
 
 // checkFile adds a problem unless path is a readable, non-empty regular file, and returns up to
 // four of its first bytes.
-func checkFile(f *specs.Problems, field, path string) []byte {
+func checkFile(f *specs.Problems, field, what, path string) []byte {
 	if path == "" {
 		return nil
 	}
@@ -73,19 +73,19 @@ func checkFile(f *specs.Problems, field, path string) []byte {
 		err = fmt.Errorf("%q is not a file", path)
 	}
 	if err != nil {
-		f.Add("%s: %v", field, err)
+		f.AddAt(field, "%s: %v", what, err)
 		return nil
 	}
 	file, err := os.Open(path)
 	if err != nil {
-		f.Add("%s: %v", field, err)
+		f.AddAt(field, "%s: %v", what, err)
 		return nil
 	}
 	defer file.Close()
 	magic := make([]byte, 4)
 	n, err := io.ReadFull(file, magic)
 	if err != nil && n == 0 {
-		f.Add("%s: %q is empty", field, path)
+		f.AddAt(field, "%s: %q is empty", what, path)
 		return nil
 	}
 	return magic[:n]

@@ -8,13 +8,13 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"vmctl/store/mounts"
 	"vmctl/vm/disk"
 	"vmctl/vm/guard"
 	"vmctl/vm/network"
+	"vmctl/vm/parse"
 	"vmctl/vm/specs"
 	"vmctl/vm/uffd"
 )
@@ -231,7 +231,7 @@ func checkStart(r StartRequest) error {
 	}
 	if !r.Options.Incoming { // skip the check for an incoming guest, because probing QEMU would delay a failover or migration
 		if unsupported := r.Spec.UnsupportedHardware(r.Host.capabilities(), "on this host"); len(unsupported) > 0 {
-			return fmt.Errorf("%w: %s", errLaunch, strings.Join(unsupported, "; "))
+			return fmt.Errorf("%w: %s", errLaunch, parse.Join(unsupported, "; "))
 		}
 	}
 	for _, path := range DiskPaths(r.Spec, r.Layout, r.Options.UseReplicaDisks) {

@@ -110,7 +110,7 @@ func TestCodesAndStatus(t *testing.T) {
 	for _, plain := range []struct {
 		err  error
 		code Code
-	}{{io.ErrUnexpectedEOF, Failed}, {&specs.SpecError{Problems: []string{"x"}}, Usage}, {context.DeadlineExceeded, Failed}} {
+	}{{io.ErrUnexpectedEOF, Failed}, {&specs.SpecError{Problems: specs.Problems{{Text: "x"}}}, Usage}, {context.DeadlineExceeded, Failed}} {
 		f.err = plain.err
 		_, err := newTestClient(t, socket).VM(t.Context(), "web")
 		if AsError(err).Code != plain.code {

@@ -1,9 +1,11 @@
 package api
 
 import (
+	"errors"
 	"net/http"
 
 	"vmctl/node/model"
+	"vmctl/vm/specs"
 )
 
 // Code classifies a failure. The CLI maps each code to an exit code.
@@ -27,6 +29,15 @@ func Errorf(code Code, format string, args ...any) *Error { return model.Errorf(
 
 // AsError converts err to an *Error. An error that wraps no *Error gets the code Failed.
 func AsError(err error) *Error { return model.AsError(err) }
+
+// AsSpecError is like AsError, but makes a bad spec an error of usage, with its field and reason.
+func AsSpecError(err error) *Error {
+	bad, isBadSpec := errors.AsType[*specs.SpecError](err)
+	if !isBadSpec {
+		return AsError(err)
+	}
+	return &Error{Code: Usage, Message: err.Error(), Field: bad.Field(), Reason: bad.Reason()}
+}
 
 // CauseWrongKey is the Error.Cause of a backup target whose key is wrong or missing.
 const CauseWrongKey = model.CauseWrongKey

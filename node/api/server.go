@@ -74,7 +74,7 @@ func (b *Backend) writeError(w http.ResponseWriter, r *http.Request, err error) 
 		e = interruptionError(r.Context())
 	}
 	if errors.Is(err, specs.ErrBadSpec) {
-		e = &Error{Code: Usage, Message: err.Error()}
+		e = AsSpecError(err)
 	}
 	ReportJobError(r.Context(), e)
 	w.Header().Set("Content-Type", "application/json")

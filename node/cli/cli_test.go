@@ -73,7 +73,7 @@ func TestExitCodes(t *testing.T) {
 	for want, err := range map[int]error{
 		0: nil,
 		1: errors.New("plain"),
-		2: fmt.Errorf("wrapped: %w", &specs.SpecError{Problems: []string{"x"}}),
+		2: fmt.Errorf("wrapped: %w", &specs.SpecError{Problems: specs.Problems{{Text: "x"}}}),
 		3: api.Errorf(api.NotFound, "x"),
 		4: fmt.Errorf("wrapped: %w", api.Errorf(api.Conflict, "x")),
 		5: errors.Join(api.Errorf(api.Unreachable, "x"), errors.New("y")),

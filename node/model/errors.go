@@ -30,6 +30,8 @@ type Error struct {
 	Hint    string `json:"hint,omitempty"`
 	Cause   string `json:"cause,omitempty"` // names the few failures that a client treats specially
 	Field   string `json:"field,omitempty"` // the field of the request to correct, if one alone is at fault
+	// Reason is what is wrong with a spec, without the guest's name and the places that Message gives.
+	Reason string `json:"reason,omitempty"`
 }
 
 // CauseWrongKey is the Error.Cause of a backup target whose key is wrong or missing.
@@ -37,6 +39,19 @@ const CauseWrongKey = "wrong-key"
 
 // CauseCancelled is the Error.Cause of a job that a user has cancelled.
 const CauseCancelled = "cancelled"
+
+// These values of Error.Cause let the web console advise its own pages in place of the hint's command.
+const (
+	CauseRunning       = "running"
+	CauseLocked        = "locked"
+	CauseTemplate      = "template"
+	CauseNameTaken     = "name-taken"
+	CauseNoImage       = "no-image"
+	CauseNoTarget      = "no-target"
+	CausePoolInUse     = "pool-in-use"
+	CauseDeviceInUse   = "device-in-use"
+	CauseInMaintenance = "in-maintenance"
+)
 
 // Error returns the message, followed by the hint on a second line.
 func (e *Error) Error() string {
@@ -54,6 +69,7 @@ func (e *Error) MarshalJSON() ([]byte, error) {
 	type plain Error
 	sent := plain(*e)
 	sent.Message = parse.ElideMiddle(redact.Text(e.Message), maxMessage)
+	sent.Reason = parse.ElideMiddle(redact.Text(e.Reason), maxMessage)
 	sent.Hint = parse.ElideMiddle(redact.Text(e.Hint), maxMessage)
 	return json.Marshal(sent)
 }

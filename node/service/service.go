@@ -87,13 +87,16 @@ func SpecError(err error) error {
 			WithHint("Make the disk smaller, or put the agent's --state-dir on a file system that allows larger files: " +
 				"ext4 up to 16 TiB, XFS and btrfs up to 8 EiB.")
 	}
+	if errors.Is(err, specs.ErrBadSpec) {
+		return api.AsSpecError(err)
+	}
 	codes := []struct {
 		is   error
 		code api.Code
 	}{
 		{disk.ErrDownloadNotStandalone, api.Unsafe}, {disk.ErrForeignFile, api.Unsafe}, {sandbox.ErrRequired, api.Unsafe},
 		{disk.ErrFreeSpaceReserved, api.Conflict},
-		{specs.ErrBadSpec, api.Usage}, {vm.ErrInUse, api.Conflict}, {vm.ErrExists, api.Conflict}, {vm.ErrRunning, api.Conflict},
+		{vm.ErrInUse, api.Conflict}, {vm.ErrExists, api.Conflict}, {vm.ErrRunning, api.Conflict},
 		{vm.ErrStopped, api.Conflict}, {vm.ErrNotFound, api.NotFound}, {os.ErrNotExist, api.Usage}, {vm.ErrNoSpace, api.Conflict},
 	}
 	for _, c := range codes {

@@ -28,54 +28,58 @@ const maxTextSize = 16 << 10
 var userNamePattern = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
 
 // Check returns the problems of the configuration for a guest with the given number of NICs.
-func (c *CloudInit) Check(nicCount int) (problems []string) {
+func (c *CloudInit) Check(nicCount int) (problems []parse.Problem) {
 	if c == nil {
 		return nil
 	}
-	add := func(format string, args ...any) {
-		problems = append(problems, "cloud_init "+fmt.Sprintf(format, args...))
+	add := func(key, format string, args ...any) {
+		problems = append(problems, problemAt(key, format, args...))
 	}
 	if c.User != "" && !userNamePattern.MatchString(c.User) {
-		add("user %q: use 1 to 32 of a-z, 0-9, '_' and '-', and begin with a letter", c.User)
+		add("user", "user %q: use 1 to 32 of a-z, 0-9, '_' and '-', and begin with a letter", c.User)
 	}
 	if c.User == "" && (len(c.SSHKeys) > 0 || c.Password != "") {
-		add("user is missing: name the user who logs in with that key or password")
+		add("user", "user is missing: name the user who logs in with that key or password")
 	}
 	if c.User != "" && len(c.SSHKeys) == 0 && c.Password == "" && c.UserData == "" {
-		add("user %s cannot log in: give a key or a password, or no user (--user '' removes it)", c.User)
+		add("user", "user %s cannot log in: give a key or a password, or no user (--user '' removes it)", c.User)
 	}
 	size := 0
 	for _, key := range c.SSHKeys {
 		size += len(key)
 		if err := CheckSSHKey(key); err != nil {
-			add("ssh_keys: %v", err)
+			add("ssh_keys", "ssh_keys: %v", err)
 		}
 	}
 	if size > maxTextSize {
-		add("ssh_keys have %d bytes together, but the limit is %d", size, maxTextSize)
+		add("ssh_keys", "ssh_keys have %d bytes together, but the limit is %d", size, maxTextSize)
 	}
 	if c.Password != "" && (!isHash(c.Password) || len(c.Password) > 512 || strings.ContainsFunc(c.Password, unicode.IsControl)) {
-		add("password is not a valid crypt(3) hash")
+		add("password", "password is not a valid crypt(3) hash")
 	}
 	if c.Revision < 0 {
-		add("revision %d: leave it out", c.Revision)
+		add("revision", "revision %d: leave it out", c.Revision)
 	}
 	if err := checkUserData(c.UserData); err != nil {
-		add("user_data: %v", err)
+		add("user_data", "user_data: %v", err)
 	}
 	if err := c.checkNetworkConfig(); err != nil {
-		add("network_config: %v", err)
+		add("network_config", "network_config: %v", err)
 	}
 	problems = append(problems, c.checkNetwork(nicCount)...)
 	return problems
 }
 
-func (c *CloudInit) checkNetwork(nicCount int) (problems []string) {
-	add := func(format string, args ...any) {
-		problems = append(problems, "cloud_init "+fmt.Sprintf(format, args...))
+func problemAt(key, format string, args ...any) parse.Problem {
+	return parse.Problem{Field: "cloud_init." + key, Text: "cloud_init " + fmt.Sprintf(format, args...)}
+}
+
+func (c *CloudInit) checkNetwork(nicCount int) (problems []parse.Problem) {
+	add := func(key, format string, args ...any) {
+		problems = append(problems, problemAt(key, format, args...))
 	}
 	if len(c.IP) > nicCount {
-		add("ip: addresses are given for %d NICs, but the guest has %d; separate the addresses of one NIC with commas", len(c.IP), nicCount)
+		add("ip", "ip: addresses are given for %d NICs, but the guest has %d; separate the addresses of one NIC with commas", len(c.IP), nicCount)
 	}
 	var nets []netip.Prefix
 	for i := range c.IP {
@@ -86,10 +90,10 @@ func (c *CloudInit) checkNetwork(nicCount int) (problems []string) {
 			net, err := netip.ParsePrefix(text)
 			switch {
 			case err != nil:
-				add("ip %q: write the address with its prefix length, such as 10.0.0.5/24, or dhcp", text)
+				add("ip", "ip %q: write the address with its prefix length, such as 10.0.0.5/24, or dhcp", text)
 			case net.Addr().IsMulticast(), net.Addr().IsUnspecified(), net.Addr().IsLoopback(),
 				net.Addr().Is4() && net.Bits() < 31 && net.Masked().Addr() == net.Addr():
-				add("ip %q cannot be the address of a guest", text)
+				add("ip", "ip %q cannot be the address of a guest", text)
 			default:
 				nets = append(nets, net)
 			}
@@ -100,19 +104,19 @@ func (c *CloudInit) checkNetwork(nicCount int) (problems []string) {
 			gateway, err := netip.ParseAddr(text)
 			switch {
 			case err != nil:
-				add("gateway %q is not an address such as 10.0.0.1", text)
+				add("gateway", "gateway %q is not an address such as 10.0.0.1", text)
 			case len(nets) == 0:
-				add("gateway %s: give the guest an address with ip, too", text)
+				add("gateway", "gateway %s: give the guest an address with ip, too", text)
 			case !slices.ContainsFunc(nets, canUseGateway(gateway)):
-				add("gateway %s cannot be reached from %s", text, strings.Join(c.IP, " and "))
+				add("gateway", "gateway %s cannot be reached from %s", text, strings.Join(c.IP, " and "))
 			}
 		}
 	}
 	for _, text := range c.DNS {
 		if _, err := netip.ParseAddr(text); err != nil {
-			add("dns %q is not an address such as 10.0.0.1", text)
+			add("dns", "dns %q is not an address such as 10.0.0.1", text)
 		} else if len(nets) == 0 {
-			add("dns %s: give the guest an address with ip, too", text)
+			add("dns", "dns %s: give the guest an address with ip, too", text)
 		}
 	}
 	return problems

@@ -167,7 +167,7 @@ func TestCheck(t *testing.T) {
 		"dns 10.0.0.1: give the guest":   {DNS: []string{"10.0.0.1"}},
 		"cannot be reached from 10.0.0":  {IP: []string{"10.0.0.5/24"}, Gateway: "10.0.0.5"},
 	} {
-		if problems := c.Check(2); len(problems) != 1 || !strings.Contains(problems[0], want) {
+		if problems := c.Check(2); len(problems) != 1 || !strings.Contains(problems[0].Text, want) {
 			t.Errorf("%+v: %q, want %q", c, problems, want)
 		}
 	}

@@ -18,11 +18,6 @@ import (
 // ErrEmpty means that a file contains no document.
 var ErrEmpty = errors.New("the file is empty")
 
-// Problems is an error that lists everything wrong with a file, with line numbers.
-type Problems []string
-
-func (p Problems) Error() string { return strings.Join(p, "\n  ") }
-
 // ErrorHints holds the user-facing wording for error messages about the Go types that a file is
 // decoded into, and the other spellings that the file may use.
 type ErrorHints struct {
@@ -62,14 +57,7 @@ func (d Document) Decode(into any, hints ErrorHints) error {
 	top := reflect.TypeOf(into).Elem()
 	r := normalizer{hints: hints, top: top}
 	r.walk(d.root, top, "")
-	err := d.root.Decode(into)
-	if refused, ok := errors.AsType[*yaml.LoadErrors](err); ok {
-		for _, value := range refused.Errors {
-			r.addProblem(value.Mark.Line, "%s", hints.explain(value.Message))
-		}
-	} else if err != nil {
-		r.problems = append(r.problems, strings.TrimPrefix(err.Error(), "yaml: "))
-	}
+	r.addDecoderProblems(d.root.Decode(into))
 	if len(r.problems) > 0 {
 		return d.withoutSecrets(r.problems)
 	}
@@ -93,11 +81,35 @@ func (w ErrorHints) explain(text string) string {
 type normalizer struct {
 	hints    ErrorHints
 	top      reflect.Type
+	keys     []string // that lead to the node being walked
 	problems Problems
 }
 
 func (r *normalizer) addProblem(line int, format string, args ...any) {
-	r.problems = append(r.problems, fmt.Sprintf("line %d: ", line)+fmt.Sprintf(format, args...))
+	r.problems = append(r.problems, Problem{Place: Line(line), Field: strings.Join(r.keys, "."), Text: fmt.Sprintf(format, args...)})
+}
+
+func (r *normalizer) addValueProblem(line int, key string, err error) {
+	r.problems = append(r.problems, Problem{Place: Line(line) + ": " + key, Field: strings.Join(r.keys, "."), Text: err.Error()})
+}
+
+func (r *normalizer) addDecoderProblems(err error) {
+	if refused, ok := errors.AsType[*yaml.LoadErrors](err); ok {
+		for _, value := range refused.Errors {
+			r.addProblem(value.Mark.Line, "%s", r.hints.explain(value.Message))
+		}
+	} else if err != nil {
+		r.problems = append(r.problems, Problem{Text: strings.TrimPrefix(err.Error(), "yaml: ")})
+	}
+}
+
+// tryUnmarshaler reports an invalid value while its field is known, and replaces it by null.
+func (r *normalizer) tryUnmarshaler(node *yaml.Node, typ reflect.Type) {
+	err := node.Decode(reflect.New(typ).Interface())
+	if err != nil {
+		r.addDecoderProblems(err)
+		*node = yaml.Node{Kind: yaml.ScalarNode, Tag: "!!null", Value: "null", Line: node.Line}
+	}
 }
 
 var unmarshalerType = reflect.TypeFor[yaml.Unmarshaler]()
@@ -108,6 +120,7 @@ func (r *normalizer) walk(node *yaml.Node, typ reflect.Type, field string) {
 		typ = typ.Elem()
 	}
 	if reflect.PointerTo(typ).Implements(unmarshalerType) {
+		r.tryUnmarshaler(node, typ)
 		return
 	}
 	switch {
@@ -126,9 +139,12 @@ func (r *normalizer) walk(node *yaml.Node, typ reflect.Type, field string) {
 		known := yamlFields(typ)
 		for i := 0; i+1 < len(node.Content); i += 2 {
 			key := node.Content[i]
-			r.canonicalize(key, node.Content[i+1], known)
+			r.resolveAlias(key, known)
 			if fieldType, ok := known[key.Value]; ok {
+				r.keys = append(r.keys, key.Value)
+				r.applyForm(key.Value, node.Content[i+1])
 				r.walk(node.Content[i+1], fieldType, key.Value)
+				r.keys = r.keys[:len(r.keys)-1]
 			} else {
 				suggestion := ""
 				if len(r.problems) < maxProblems { // later problems are only counted
@@ -178,7 +194,7 @@ func (r *normalizer) normalizeScalar(node *yaml.Node, typ reflect.Type, field st
 		err = fmt.Errorf("the text is longer than %v", Size(maxText))
 	}
 	if err != nil {
-		r.addProblem(node.Line, "%s: %v", field, err)
+		r.addValueProblem(node.Line, field, err)
 		node.Tag, node.Value = "!!null", "null"
 	}
 }

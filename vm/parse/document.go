@@ -30,7 +30,7 @@ func Documents(data []byte) iter.Seq2[Document, error] {
 	return func(yield func(Document, error) bool) {
 		text, err := NormalizeText(data)
 		if err != nil {
-			yield(Document{}, Problems{err.Error()})
+			yield(Document{}, Problems{{Text: err.Error()}})
 			return
 		}
 
@@ -106,7 +106,7 @@ func (d Document) withoutSecrets(err error) error {
 	}
 	secrets := redact.FindSecrets(string(d.source))
 	for i, problem := range problems[:min(len(problems), maxProblems)] {
-		problems[i] = redact.Text(redact.KnownSecrets(problem, secrets))
+		problems[i].Text = redact.Text(redact.KnownSecrets(problem.Text, secrets))
 	}
 	return problems.shortened()
 }
@@ -139,10 +139,10 @@ func shiftLine(err error, linesBefore int) error {
 	if err == nil {
 		return nil
 	}
-	return Problems{leadingLine.ReplaceAllStringFunc(err.Error(), func(prefix string) string {
+	return Problems{{Text: leadingLine.ReplaceAllStringFunc(err.Error(), func(prefix string) string {
 		line, _ := strconv.Atoi(strings.TrimPrefix(prefix, "line "))
 		return "line " + strconv.Itoa(line+linesBefore)
-	})}
+	})}}
 }
 
 func yamlTrees(source []byte) iter.Seq2[*yaml.Node, error] {
@@ -158,7 +158,7 @@ func yamlTrees(source []byte) iter.Seq2[*yaml.Node, error] {
 		case err != nil:
 			yield(nil, syntaxError(err))
 		case !errors.Is(decoder.Decode(new(yaml.Node)), io.EOF):
-			yield(nil, Problems{trailingText})
+			yield(nil, Problems{{Text: trailingText}})
 		default:
 			yield(document.Content[0], nil)
 		}
@@ -171,7 +171,7 @@ func checkUTF8(source []byte) error {
 	for line := range bytes.Lines(source) {
 		number++
 		if !utf8.Valid(line) {
-			return Problems{fmt.Sprintf("line %d: %q is not UTF-8: save the file in that encoding", number, bytes.TrimSpace(line))}
+			return Problems{{Text: fmt.Sprintf("line %d: %q is not UTF-8: save the file in that encoding", number, bytes.TrimSpace(line))}}
 		}
 	}
 	return nil
@@ -183,18 +183,18 @@ const trailingText = "the file continues after the end of the document: indent t
 func syntaxError(err error) Problems {
 	fault, ok := errors.AsType[*yaml.LoadError](err)
 	if !ok {
-		return Problems{err.Error()}
+		return Problems{{Text: err.Error()}}
 	}
 
 	place := fmt.Sprintf("line %d", fault.Mark.Line)
 	if fault.Stage == yaml.ParserStage && fault.ContextMsg == "" { // the parser is inside no value
-		return Problems{place + ": " + trailingText}
+		return Problems{{Text: place + ": " + trailingText}}
 	}
 	if begin := fault.ContextMark.Line; fault.Stage == yaml.ScannerStage && begin > 0 && begin < fault.Mark.Line {
 		place = fmt.Sprintf("line %d or below", begin)
 	}
 	const causes = "the usual causes are uneven indentation, a tab, missing quotes, or no ordinary space after a colon"
-	return Problems{fmt.Sprintf("%s: %s; %s", place, fault.Message, causes)}
+	return Problems{{Text: fmt.Sprintf("%s: %s; %s", place, fault.Message, causes)}}
 }
 
 var standardTags = strings.Fields("!!str !!int !!float !!bool !!null !!map !!seq !!merge !!binary !!timestamp")

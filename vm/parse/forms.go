@@ -61,18 +61,19 @@ func CommaTextForm(value *yaml.Node) error {
 	return nil
 }
 
-// canonicalize rewrites one entry of a struct's mapping. The decoder refuses an alias beside its key as a duplicate.
-func (r *normalizer) canonicalize(key, value *yaml.Node, known map[string]reflect.Type) {
+func (r *normalizer) resolveAlias(key *yaml.Node, known map[string]reflect.Type) {
 	if name := r.hints.Aliases[key.Value]; known[name] != nil && known[key.Value] == nil {
 		key.Value = name
 	}
+}
 
-	form := r.hints.Forms[key.Value]
-	if form == nil || known[key.Value] == nil {
+func (r *normalizer) applyForm(key string, value *yaml.Node) {
+	form := r.hints.Forms[key]
+	if form == nil {
 		return
 	}
 	if err := form(value); err != nil {
-		r.addProblem(value.Line, "%s: %v", key.Value, err)
+		r.addValueProblem(value.Line, key, err)
 	}
 }
 

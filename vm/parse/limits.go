@@ -59,7 +59,7 @@ func CheckText(field, value string) error {
 // it.
 func CheckDocumentSize(data []byte) error {
 	if len(data) > MaxFileSize {
-		return Problems{"the document is larger than 1 MiB"}
+		return Problems{{Text: "the document is larger than 1 MiB"}}
 	}
 	indicators := 0
 	for i, c := range data {
@@ -73,7 +73,7 @@ func CheckDocumentSize(data []byte) error {
 		}
 	}
 	if indicators > maxIndicators {
-		return Problems{fmt.Sprintf("the document has more than %d keys, list items and comments", maxIndicators)}
+		return Problems{{Text: fmt.Sprintf("the document has more than %d keys, list items and comments", maxIndicators)}}
 	}
 	return nil
 }
@@ -98,17 +98,18 @@ func checkKeys(mapping *yaml.Node, linesBefore int) error {
 }
 
 func problemAt(node *yaml.Node, format string, args ...any) error {
-	return Problems{fmt.Sprintf("line %d: ", node.Line) + fmt.Sprintf(format, args...)}
+	return Problems{{Place: Line(node.Line), Text: fmt.Sprintf(format, args...)}}
 }
 
 // shortened returns the first problems, each of limited length, and counts the rest.
 func (p Problems) shortened() Problems {
 	var short Problems
 	for _, problem := range p[:min(len(p), maxProblems)] {
-		short = append(short, ElideMiddle(problem, maxProblemLength))
+		problem.Text = ElideMiddle(problem.Text, maxProblemLength)
+		short = append(short, problem)
 	}
 	if len(p) > maxProblems {
-		short = append(short, fmt.Sprintf("and %d more problems", len(p)-maxProblems))
+		short = append(short, Problem{Text: fmt.Sprintf("and %d more problems", len(p)-maxProblems)})
 	}
 	return short
 }

@@ -86,17 +86,17 @@ func (s Spec) HasHotplug() bool { return isTrue(s.Hotplug) }
 
 func (s Spec) checkMachine(f *Problems, h HostInfo) {
 	if s.CPUs < 1 || s.CPUs > maxCPUs {
-		f.Add("cpus %d: use 1 to %d", s.CPUs, maxCPUs)
+		f.AddAt("cpus", "cpus %d: use 1 to %d", s.CPUs, maxCPUs)
 	} else if h.CPUs > 0 && s.CPUs > h.CPUs {
-		f.Add("cpus %d: this host has %d", s.CPUs, h.CPUs)
+		f.AddAt("cpus", "cpus %d: this host has %d", s.CPUs, h.CPUs)
 	}
 	switch {
 	case s.Memory < 16*MiB:
-		f.Add("memory %v is less than 16M; give a unit, such as 512M or 2G", s.Memory)
+		f.AddAt("memory", "memory %v is less than 16M; give a unit, such as 512M or 2G", s.Memory)
 	case s.Memory%MiB != 0:
-		f.Add("memory %v is not a multiple of 1M", s.Memory)
+		f.AddAt("memory", "memory %v is not a multiple of 1M", s.Memory)
 	case h.Memory > 0 && s.Memory > h.Memory:
-		f.Add("memory %v: this host has %v", s.Memory, h.Memory/MiB*MiB)
+		f.AddAt("memory", "memory %v: this host has %v", s.Memory, h.Memory/MiB*MiB)
 	}
 	// Require a versioned q35 machine type. vmctl's fixed PCI addresses assume q35, and an
 	// unversioned name would select different hardware in each QEMU version.
@@ -131,18 +131,18 @@ func (s Spec) checkMachine(f *Problems, h HostInfo) {
 		}
 	}
 	if s.Display != DisplayNone && s.Display != DisplayVNC {
-		f.Add("display %q: use none or vnc", s.Display)
+		f.AddAt("display", "display %q: use none or vnc", s.Display)
 	}
 }
 
 func (s Spec) checkBoot(f *Problems) {
 	if s.Kernel == "" && (s.Initrd != "" || s.Append != "") {
-		f.Add("initrd and append need a kernel")
+		f.AddAt("kernel", "initrd and append need a kernel")
 	}
-	checkPath(f, "kernel", s.Kernel)
-	checkPath(f, "initrd", s.Initrd)
+	checkPath(f, "kernel", "kernel", s.Kernel)
+	checkPath(f, "initrd", "initrd", s.Initrd)
 	if len(s.Append) > 2047 || strings.ContainsFunc(s.Append, unicode.IsControl) {
-		f.Add("append: at most 2047 bytes on one line")
+		f.AddAt("append", "append: at most 2047 bytes on one line")
 	}
 }
 
@@ -158,7 +158,7 @@ func (s Spec) checkBoard(f *Problems) {
 		f.Add("secure_boot needs firmware uefi")
 	}
 	if s.Firmware == FirmwareUEFI && s.Memory < 128*MiB {
-		f.Add("memory %v: firmware uefi needs 128M at least", s.Memory)
+		f.AddAt("memory", "memory %v: firmware uefi needs 128M at least", s.Memory)
 	}
 	for i, n := range s.NICs {
 		oneOf(fmt.Sprintf("nic %d: model", i), n.Model, ModelVirtio, ModelE1000E)
@@ -177,12 +177,12 @@ func (s Spec) checkBoard(f *Problems) {
 		f.Add("%d SATA disks and cdroms: at most %d, and %d of them cdroms; put disks on bus virtio", n, SATAPorts, MaxCDROMs)
 	}
 	for _, d := range s.CDROMs {
-		checkPath(f, "cdrom", d.Image)
+		checkPath(f, "cdroms.image", "cdrom", d.Image)
 		boots = append(boots, BootCDROM)
 	}
 	for i, name := range s.Boot {
 		if !slices.Contains(boots, name) || slices.Index(s.Boot, name) != i {
-			f.Add("boot %q: use each of %q once at most", name, slices.Compact(slices.Clone(boots)))
+			f.AddAt("boot", "boot %q: use each of %q once at most", name, slices.Compact(slices.Clone(boots)))
 		}
 	}
 }

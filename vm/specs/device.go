@@ -107,7 +107,7 @@ func (s Spec) checkDevices(f *Problems) {
 		return
 	}
 	if s.Protection.ResumesOnFailover() {
-		f.Add("protection %s: %s; use protection restart or none", s.Protection.Level, WhyPCIRulesOutMemoryCapture)
+		f.AddAt("protection.level", "protection %s: %s; use protection restart or none", s.Protection.Level, WhyPCIRulesOutMemoryCapture)
 	}
 	if s.Restart.OnCrash == OnCrashRestoreSnapshot {
 		f.Add("restart on_crash snapshot: %s; use restart", WhyPCIRulesOutMemoryCapture)
@@ -116,6 +116,6 @@ func (s Spec) checkDevices(f *Problems) {
 		f.Add("isolation %s: a PCI card keeps working while its guest is frozen; use isolation stop", s.Isolation)
 	}
 	if s.MaxMemory != 0 {
-		f.Add("max_memory: a PCI card pins all guest memory, so the balloon cannot work; set it to 0")
+		f.AddAt("max_memory", "max_memory: a PCI card pins all guest memory, so the balloon cannot work; set it to 0")
 	}
 }

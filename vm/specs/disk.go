@@ -132,11 +132,11 @@ func (d Disk) check(f *Problems) {
 	if err := CheckDiskSerial(d.Serial); err != nil {
 		f.Add("disk %q: serial %.40q: %v", d.Name, d.Serial, err)
 	}
-	checkPath(f, fmt.Sprintf("disk %q: image", d.Name), d.Image)
-	checkPath(f, fmt.Sprintf("disk %q: path", d.Name), d.Path)
+	checkPath(f, "disks.image", fmt.Sprintf("disk %q: image", d.Name), d.Image)
+	checkPath(f, "disks.path", fmt.Sprintf("disk %q: path", d.Name), d.Path)
 	for _, pool := range []string{d.Pool, d.ReplicaPool} {
 		if err := CheckPoolName(pool); pool != "" && err != nil {
-			f.Add("disk %q: pool %q: %v", d.Name, pool, err)
+			f.AddAt("disks.pool", "disk %q: pool %q: %v", d.Name, pool, err)
 		}
 	}
 	if d.Path != "" && d.Pool != "" {
@@ -146,11 +146,11 @@ func (d Disk) check(f *Problems) {
 	case d.Path != "" && (d.Image != "" || d.Size != 0 || d.Preallocate):
 		f.Add("disk %q: path names an existing disk; leave out image, size and preallocate", d.Name)
 	case d.Path == "" && d.Image == "" && d.Size == 0 && d.Bus != BusFirmware:
-		f.Add("disk %q: give a size, an image or a path", d.Name)
+		f.AddAt("disks.size", "disk %q: give a size, an image or a path", d.Name)
 	case d.Size > 0 && d.Size < MiB:
-		f.Add("disk %q: size %v is less than 1M; give a unit, such as 10G", d.Name, d.Size)
+		f.AddAt("disks.size", "disk %q: size %v is less than 1M; give a unit, such as 10G", d.Name, d.Size)
 	case d.Size != 0 && (d.Size < MiB || d.Size%512 != 0 || d.Size > PiB):
-		f.Add("disk %q: size %v: use at least 1M, a multiple of 512 bytes", d.Name, d.Size)
+		f.AddAt("disks.size", "disk %q: size %v: use at least 1M, a multiple of 512 bytes", d.Name, d.Size)
 	}
 }
 

@@ -287,8 +287,9 @@ func (s Spec) checkFirewall(f *Problems) {
 }
 
 func (s Spec) checkRules(f *Problems, flag string, rules []string) {
+	field := strings.ReplaceAll(flag, "-", "_")
 	if len(rules) > MaxRules {
-		f.Add("%s has %d rules: use at most %d", flag, len(rules), MaxRules)
+		f.AddAt(field, "%s has %d rules: use at most %d", flag, len(rules), MaxRules)
 		return
 	}
 
@@ -297,15 +298,15 @@ func (s Spec) checkRules(f *Problems, flag string, rules []string) {
 		switch {
 		case text == RuleNone && len(rules) == 1:
 		case err != nil:
-			f.Add("%s: %v", flag, err)
+			f.AddAt(field, "%s: %v", flag, err)
 		case rule.NIC >= len(s.NICs):
-			f.Add("%s: rule %q: the guest has no such NIC; they are numbered from 0", flag, text)
+			f.AddAt(field, "%s: rule %q: the guest has no such NIC; they are numbered from 0", flag, text)
 		}
 	}
 
 	for i, n := range s.NICs {
 		if n.Type != NICBridge && policyOf(rules, i).IsFiltered {
-			f.Add("%s: nic %d has type %s, but rules work only on a bridge or a network; move it there, or exempt it: give all NICs together with --%[1]s %[4]s",
+			f.AddAt(field, "%s: nic %d has type %s, but rules work only on a bridge or a network; move it there, or exempt it: give all NICs together with --%[1]s %[4]s",
 				flag, i, n.Type, strings.Join(s.withExemptions(rules), " --"+flag+" "))
 		}
 	}

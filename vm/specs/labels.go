@@ -24,19 +24,19 @@ func (s Spec) checkLabels(f *Problems) {
 		return utf8.ValidString(text) && !strings.ContainsFunc(text, unicode.IsControl)
 	}
 	if len(s.Description) > maxDescriptionBytes {
-		f.Add("description: use at most %d bytes of UTF-8 text", maxDescriptionBytes)
+		f.AddAt("description", "description: use at most %d bytes of UTF-8 text", maxDescriptionBytes)
 	} else if !isText(strings.Join(strings.Fields(s.Description), " ")) {
-		f.Add("description: use UTF-8 text without control characters other than tabs and line breaks")
+		f.AddAt("description", "description: use UTF-8 text without control characters other than tabs and line breaks")
 	}
 	if len(s.Labels) > maxLabels {
-		f.Add("%d labels: use at most %d", len(s.Labels), maxLabels)
+		f.AddAt("labels", "%d labels: use at most %d", len(s.Labels), maxLabels)
 		return
 	}
 	for _, key := range slices.Sorted(maps.Keys(s.Labels)) {
 		if len(key) > maxLabelKeyBytes || !labelKeyPattern.MatchString(key) {
-			f.Add("label %.70q: a key has 1 to %d letters, digits, '.', '_', '/' and '-', and begins with a letter or digit", key, maxLabelKeyBytes)
+			f.AddAt("labels", "label %.70q: a key has 1 to %d letters, digits, '.', '_', '/' and '-', and begins with a letter or digit", key, maxLabelKeyBytes)
 		} else if value := s.Labels[key]; len(value) > maxLabelValueBytes || !isText(value) {
-			f.Add("label %s: a value is one line of at most %d bytes, without control characters", key, maxLabelValueBytes)
+			f.AddAt("labels", "label %s: a value is one line of at most %d bytes, without control characters", key, maxLabelValueBytes)
 		}
 	}
 }

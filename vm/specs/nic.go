@@ -137,28 +137,28 @@ func (s Spec) checkNICs(f *Problems) {
 		mac, err := net.ParseMAC(n.MAC)
 		switch {
 		case err != nil || len(mac) != 6 || mac.String() != strings.ToLower(n.MAC):
-			f.Add("nic %d: mac %q is not of the form 52:54:00:12:34:56", i, n.MAC)
+			f.addOfNIC(i, "nics.mac", "mac %q is not of the form 52:54:00:12:34:56", n.MAC)
 		case mac[0]&1 != 0 || bytes.Equal(mac, make([]byte, 6)):
-			f.Add("nic %d: mac %q is not a valid unicast address; use one such as 52:54:00:12:34:56", i, n.MAC)
+			f.addOfNIC(i, "nics.mac", "mac %q is not a valid unicast address; use one such as 52:54:00:12:34:56", n.MAC)
 		case macs[mac.String()]:
-			f.Add("nic %d: another nic already uses mac %q", i, n.MAC)
+			f.addOfNIC(i, "nics.mac", "another nic already uses mac %q", n.MAC)
 		default:
 			macs[mac.String()] = true
 		}
 		n.check(f, i)
 		if n.Tap != "" && taps[n.Tap] {
-			f.Add("nic %d: another nic already uses tap %q", i, n.Tap)
+			f.addOfNIC(i, "nics", "another nic already uses tap %q", n.Tap)
 		}
 		taps[n.Tap] = true
 		for _, text := range n.Forward {
 			port, err := ParsePortForward(text)
 			if err != nil {
-				f.Add("nic %d: %v", i, err)
+				f.addOfNIC(i, "nics", "%v", err)
 				continue
 			}
 			host := fmt.Sprintf("%s %v", port.Protocol, port.Host)
 			if ports[host] {
-				f.Add("nic %d: forward %q: this host port is forwarded twice", i, text)
+				f.addOfNIC(i, "nics", "forward %q: this host port is forwarded twice", text)
 			}
 			ports[host] = true
 		}
@@ -167,28 +167,28 @@ func (s Spec) checkNICs(f *Problems) {
 
 func (n NIC) check(f *Problems, i int) {
 	if err := cmp.Or(n.checkPrivateNetwork(), n.checkTrafficRules(), n.checkPermissions()); err != nil {
-		f.Add("nic %d: %v", i, err)
+		f.addOfNIC(i, "nics", "%v", err)
 		return
 	}
 	needs := map[string]bool{"bridge": n.Type == NICBridge, "tap": n.Type == NICTap}
 	switch n.Type {
 	case NICUser, NICBridge, NICTap:
 	default:
-		f.Add("nic %d: type %q: use user, bridge or tap", i, n.Type)
+		f.addOfNIC(i, "nics", "type %q: use user, bridge or tap", n.Type)
 		return
 	}
 	for _, link := range []struct{ field, name string }{{"bridge", n.Bridge}, {"tap", n.Tap}} {
 		switch {
 		case needs[link.field] && link.name == "":
-			f.Add("nic %d: type %s needs %s: the name of an interface of the host", i, n.Type, link.field)
+			f.addOfNIC(i, "nics", "type %s needs %s: the name of an interface of the host", n.Type, link.field)
 		case !needs[link.field] && link.name != "":
-			f.Add("nic %d: type %s takes no %s", i, n.Type, link.field)
+			f.addOfNIC(i, "nics", "type %s takes no %s", n.Type, link.field)
 		case link.name != "" && !interfaceNamePattern.MatchString(link.name):
-			f.Add("nic %d: %s %q is not the name of an interface", i, link.field, link.name)
+			f.addOfNIC(i, "nics", "%s %q is not the name of an interface", link.field, link.name)
 		}
 	}
 	if len(n.Forward) > 0 && n.Type != NICUser {
-		f.Add("nic %d: forward is for type user; on a %s the guest has its own address", i, n.Type)
+		f.addOfNIC(i, "nics", "forward is for type user; on a %s the guest has its own address", n.Type)
 	}
 }
 

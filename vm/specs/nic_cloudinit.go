@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"vmctl/vm/cloudinit"
+	"vmctl/vm/parse"
 )
 
 func (s Spec) macs() (macs []string) {
@@ -56,7 +57,7 @@ func (s Spec) StaticAddresses() (list []StaticAddress) {
 // cloud-init would ignore, unless old had that problem too. It is no part of Problems, because such a guest must still be started and restored.
 func (s Spec) CheckCloudInitPasses(old Spec) error {
 	known := old.blockedInterfaces()
-	problems := slices.DeleteFunc(s.blockedInterfaces(), func(problem string) bool { return slices.Contains(known, problem) })
+	problems := slices.DeleteFunc(s.blockedInterfaces(), func(problem parse.Problem) bool { return slices.Contains(known, problem) })
 
 	err := s.CloudInit.CheckOneDocument()
 	if err != nil && (old.CloudInit == nil || old.CloudInit.UserData != s.CloudInit.UserData) {
@@ -74,7 +75,7 @@ func (s Spec) blockedInterfaces() (f Problems) {
 
 	for _, link := range s.CloudInit.Interfaces(s.macs()) {
 		if at := slices.IndexFunc(link.Addresses, isBroadcast); at >= 0 {
-			f.Add("cloud_init: %s is the broadcast address of its network, and cannot be the address of a guest", link.Addresses[at])
+			f.AddAt("cloud_init.ip", "cloud_init: %s is the broadcast address of its network, and cannot be the address of a guest", link.Addresses[at])
 		}
 
 		carriers := s.carriersOf(link)

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
+	"strings"
 
 	"go.yaml.in/yaml/v4"
 
@@ -21,11 +22,11 @@ const maxSpecSize = parse.MaxFileSize
 func ParseSpec(data []byte) (Spec, error) {
 	var s Spec
 	if len(data) > maxSpecSize {
-		return Spec{}, &SpecError{Problems: []string{fmt.Sprintf("the file is larger than %v", Size(maxSpecSize))}}
+		return Spec{}, &SpecError{Problems: Problems{{Text: fmt.Sprintf("the file is larger than %v", Size(maxSpecSize))}}}
 	}
 	data, err := parse.NormalizeText(data)
 	if err != nil {
-		return Spec{}, &SpecError{Problems: []string{err.Error()}}
+		return Spec{}, &SpecError{Problems: Problems{{Text: err.Error()}}}
 	}
 	if err := parse.DecodeYAML(data, &s, specTerms); err != nil {
 		return Spec{}, parseError(s.Name, err)
@@ -93,16 +94,16 @@ func SpecErrorHints() parse.ErrorHints {
 func parseError(name string, err error) error {
 	var problems parse.Problems
 	if errors.As(err, &problems) {
-		return &SpecError{Name: name, Problems: problems}
+		return &SpecError{Name: name, Problems: Problems(problems)}
 	}
-	return &SpecError{Name: name, Problems: []string{err.Error()}}
+	return &SpecError{Name: name, Problems: Problems{{Text: err.Error()}}}
 }
 
 // PatchSpec applies patch, a partial spec in YAML or JSON, to s. Lists are replaced rather than
 // merged. The result still needs WithDefaults and ValidateChange.
 func PatchSpec(s Spec, patch []byte) (Spec, error) {
 	if len(patch) > maxSpecSize {
-		return Spec{}, &SpecError{Name: s.Name, Problems: []string{"the change is too large"}}
+		return Spec{}, &SpecError{Name: s.Name, Problems: Problems{{Text: "the change is too large"}}}
 	}
 	unshare(reflect.ValueOf(&s).Elem()) // the decoder writes through pointers and into maps
 	if err := parse.DecodeYAML(patch, &s, specTerms); err != nil && !errors.Is(err, parse.ErrEmpty) {
@@ -163,7 +164,7 @@ func formatNumber(n float64) string { return strconv.FormatFloat(n, 'g', -1, 64)
 
 // zeroValueProblems returns a problem for each explicit 0 in a spec, or a partial spec, that would
 // select a default.
-func zeroValueProblems(data []byte) (problems []string) {
+func zeroValueProblems(data []byte) (problems Problems) {
 	top, err := parse.OnlyDocument(data)
 	if err != nil {
 		return nil // the decoder reports syntax errors
@@ -175,17 +176,21 @@ func zeroValueProblems(data []byte) (problems []string) {
 		}
 		for name, defaultValue := range fields {
 			if value := mapping.Field(name).Root(); isZeroScalar(value) {
-				problems = append(problems, fmt.Sprintf("line %d: %s%s%s: use more than 0; %s is the default",
-					value.Line, prefix, name, flagSuffix(name), defaultValue))
+				problems = append(problems, parse.Problem{
+					Place: parse.Line(value.Line), Field: strings.TrimPrefix(section+"."+name, "."),
+					Text: fmt.Sprintf("%s%s%s: use more than 0; %s is the default", prefix, name, flagSuffix(name), defaultValue),
+				})
 			}
 		}
 	}
 	for _, d := range top.Field("disks").Items() {
 		if value := d.Field("size").Root(); isZeroScalar(value) {
-			problems = append(problems, fmt.Sprintf("line %d: a disk's size: use more than 0; leave it out to use the size of the image", value.Line))
+			problems = append(problems, parse.Problem{
+				Place: parse.Line(value.Line), Field: "disks.size", Text: "a disk's size: use more than 0; leave it out to use the size of the image",
+			})
 		}
 	}
-	slices.Sort(problems)
+	slices.SortFunc(problems, func(a, b parse.Problem) int { return strings.Compare(a.String(), b.String()) })
 	return problems
 }
 

@@ -119,7 +119,7 @@ func (s Spec) checkProtection(f *Problems) {
 		f.Add("protection resync_rate %v: use at least 1M, or 0 for no limit", p.ResyncRate)
 	}
 	if (p.ResumesOnFailover() || p.IntervalSeconds != 0) && !(p.IntervalSeconds >= 0.01 && p.IntervalSeconds <= 86400) {
-		f.Add("protection interval_seconds %v: use 0.01 to 86400", p.IntervalSeconds)
+		f.AddAt("protection.interval_seconds", "protection interval_seconds %v: use 0.01 to 86400", p.IntervalSeconds)
 	}
 	if p.Level == ProtectFT || p.LatencySeconds != 0 {
 		if !(p.LatencySeconds >= 0.01 && p.LatencySeconds <= 1) {
@@ -137,11 +137,11 @@ func (s Spec) checkProtection(f *Problems) {
 	case ProtectResume, ProtectFT:
 		for _, nic := range s.NICs {
 			if nic.Type == NICTap {
-				f.Add("protection %s: the guest's partner cannot create tap %q, use a bridge", p.Level, nic.Tap)
+				f.AddAt("protection.level", "protection %s: the guest's partner cannot create tap %q, use a bridge", p.Level, nic.Tap)
 			}
 		}
 	default:
-		f.Add("protection level %q: use none, restart, resume or ft", p.Level)
+		f.AddAt("protection.level", "protection level %q: use none, restart, resume or ft", p.Level)
 	}
 }
 

@@ -96,7 +96,7 @@ func (s Spec) checkRecovery(f *Problems) {
 		f.Add("recovery action %q: use resume, restart or leave", r.Action)
 	}
 	if r.Priority < -maxPriority || r.Priority > maxPriority {
-		f.Add("recovery priority %d: use %d to %d", r.Priority, -maxPriority, maxPriority)
+		f.AddAt("recovery.priority", "recovery priority %d: use %d to %d", r.Priority, -maxPriority, maxPriority)
 	}
 	if r.Attempts < 1 || r.Attempts > maxStartAttempts {
 		f.Add("recovery attempts %d: use 1 to %d", r.Attempts, maxStartAttempts)
@@ -110,11 +110,11 @@ func (s Spec) checkRecovery(f *Problems) {
 	switch {
 	case r.Failback == FailbackNever:
 	case r.Failback != FailbackWhenSynced:
-		f.Add("recovery failback %q: use never or when-synced", r.Failback)
+		f.AddAt("recovery.failback", "recovery failback %q: use never or when-synced", r.Failback)
 	case s.Protection.Level != ProtectRestart && !s.Protection.ResumesOnFailover():
-		f.Add("recovery failback when-synced needs protection resume, restart or ft, because it waits for a replica on the home node")
+		f.AddAt("recovery.failback", "recovery failback when-synced needs protection resume, restart or ft, because it waits for a replica on the home node")
 	case s.HasDevice(PCIDevice):
-		f.Add("recovery failback when-synced: a guest with a PCI device cannot move without a shutdown")
+		f.AddAt("recovery.failback", "recovery failback when-synced: a guest with a PCI device cannot move without a shutdown")
 	}
 	s.checkAfter(f)
 }
@@ -219,7 +219,7 @@ func (s Spec) checkRestart(f *Problems) {
 		f.Add("isolation %q: use freeze or stop", s.Isolation)
 	}
 	if s.Template && s.Autostart {
-		f.Add("autostart: a template cannot be started")
+		f.AddAt("autostart", "autostart: a template cannot be started")
 	}
 	r := s.Restart
 	switch r.Policy {
@@ -240,7 +240,7 @@ func (s Spec) checkRestart(f *Problems) {
 		f.Add("restart attempts %d: use 1 to 1000", r.Attempts)
 	}
 	if !(r.StopTimeoutSeconds >= 0 && r.StopTimeoutSeconds <= maxStopTimeout.Seconds()) {
-		f.Add("restart stop_timeout_seconds %v (--stop-timeout): use more than 0, at most a day", r.StopTimeoutSeconds)
+		f.AddAt("restart.stop_timeout_seconds", "restart stop_timeout_seconds %v (--stop-timeout): use more than 0, at most a day", r.StopTimeoutSeconds)
 	}
 	if s := r.SilenceSeconds; s != 0 && (r.OnCrash == "" || s < minSilence) {
 		f.Add("restart silence_seconds %v (--hang-timeout): use %v at least, with on_crash (--on-crash)", s, minSilence)

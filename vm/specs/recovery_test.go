@@ -3,6 +3,7 @@ package specs
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"reflect"
 	"strings"
 	"testing"
@@ -89,7 +90,7 @@ func TestDurableNeedsBufferedOutput(t *testing.T) {
 		"another level": {ProtectRestart, "printer", false},
 	} {
 		spec := Spec{Name: "till", Protection: Protection{Level: test.level, Durable: new(true)}, Devices: []Device{{Name: test.device, Type: SerialDevice}}}
-		problems := strings.Join(spec.WithDefaults(fixedHost{}).Problems(fixedHost{}), "\n")
+		problems := fmt.Sprint(spec.WithDefaults(fixedHost{}).Problems(fixedHost{}))
 		if strings.Contains(problems, "durable") != test.isRefused {
 			t.Errorf("%s: the problems are %q", name, problems)
 		}
@@ -121,7 +122,7 @@ func TestFastFailoverNeedsBufferedOutput(t *testing.T) {
 		if why := spec.WhyNoFastFailover(); !strings.Contains(why, tc.why) || (why == "") != (tc.why == "") {
 			t.Errorf("%s: the reason is %q, want %q", name, why, tc.why)
 		}
-		problems := strings.Join(spec.WithDefaults(fixedHost{}).Problems(fixedHost{}), "\n")
+		problems := fmt.Sprint(spec.WithDefaults(fixedHost{}).Problems(fixedHost{}))
 		if refused := strings.Contains(problems, "fast_failover"); refused != tc.isRefused || refused && !strings.Contains(problems, tc.why) {
 			t.Errorf("%s: the problems are %q", name, problems)
 		}

@@ -1,8 +1,6 @@
 package specs
 
 import (
-	"fmt"
-
 	"vmctl/vm/parse"
 )
 
@@ -83,19 +81,19 @@ func (l Limits) IsZero() bool { return l == Limits{} }
 
 // check returns the problems with the limits, for a guest that needs minMemory. hasNonBridgeNIC is
 // set if the guest has a NIC that is not on a bridge, and so cannot be rate-limited.
-func (l Limits) check(minMemory parse.Size, hasNonBridgeNIC bool) (problems []string) {
-	add := func(wrong bool, format string, args ...any) {
+func (l Limits) check(minMemory parse.Size, hasNonBridgeNIC bool) (problems Problems) {
+	add := func(key string, wrong bool, format string, args ...any) {
 		if wrong {
-			problems = append(problems, "limits "+fmt.Sprintf(format, args...))
+			problems.AddAt("limits."+key, "limits "+key+" "+format, args...)
 		}
 	}
-	add(l.CPU != 0 && !(l.CPU >= 0.1 && l.CPU <= 1024), "cpu %v: use 0.1 to 1024 CPUs, or 0 for no limit", l.CPU)
-	add(l.CPUWeight < 0 || l.CPUWeight > 10000, "cpu_weight %d: use 1 to 10000; the default is 100", l.CPUWeight)
-	add(l.Memory != 0 && l.Memory < minMemory, "memory %v: the guest and its QEMU need %dM, and would be killed with less", l.Memory, (minMemory+1<<20-1)>>20)
+	add("cpu", l.CPU != 0 && !(l.CPU >= 0.1 && l.CPU <= 1024), "%v: use 0.1 to 1024 CPUs, or 0 for no limit", l.CPU)
+	add("cpu_weight", l.CPUWeight < 0 || l.CPUWeight > 10000, "%d: use 1 to 10000; the default is 100", l.CPUWeight)
+	add("memory", l.Memory != 0 && l.Memory < minMemory, "%v: the guest and its QEMU need %dM, and would be killed with less", l.Memory, (minMemory+1<<20-1)>>20)
 	for i, rate := range []parse.Size{l.IORead, l.IOWrite, l.NetRate} {
 		field := []string{"io_read", "io_write", "net_rate"}[i]
-		add(rate != 0 && (rate < 64<<10 || rate > 16<<30), "%s %v: use 64K to 16G bytes a second, or 0 for no limit", field, rate)
+		add(field, rate != 0 && (rate < 64<<10 || rate > 16<<30), "%v: use 64K to 16G bytes a second, or 0 for no limit", rate)
 	}
-	add(l.NetRate != 0 && hasNonBridgeNIC, "net_rate applies only to NICs on a bridge or a network")
+	add("net_rate", l.NetRate != 0 && hasNonBridgeNIC, "applies only to NICs on a bridge or a network")
 	return problems
 }

@@ -71,12 +71,12 @@ func editSlotted[T any](list []T, slot func(*T) *int, i int, more ...T) (edited 
 
 func (s Spec) checkSlots(f *Problems, h HostInfo) {
 	if s.MaxCPUs != 0 && (s.MaxCPUs < s.CPUs || s.MaxCPUs > maxCPUs) {
-		f.Add("max_cpus %d: use %d (the value of cpus) to %d", s.MaxCPUs, s.CPUs, maxCPUs)
+		f.AddAt("max_cpus", "max_cpus %d: use %d (the value of cpus) to %d", s.MaxCPUs, s.CPUs, maxCPUs)
 	}
 	if s.MaxMemory != 0 && s.MaxMemory < s.Memory {
-		f.Add("memory %v is more than max_memory, %v: raise that, too, while the guest is stopped", s.Memory, s.MaxMemory)
+		f.AddAt("memory", "memory %v is more than max_memory, %v: raise that, too, while the guest is stopped", s.Memory, s.MaxMemory)
 	} else if s.MaxMemory != 0 && (s.MaxMemory%MiB != 0 || h.Memory > 0 && s.MaxMemory > h.Memory) {
-		f.Add("max_memory %v: use a multiple of 1M between %v (the value of memory) and this host's memory", s.MaxMemory, s.Memory)
+		f.AddAt("max_memory", "max_memory %v: use a multiple of 1M between %v (the value of memory) and this host's memory", s.MaxMemory, s.Memory)
 	}
 	s.checkAttachments(f)
 	var taken []int // the NICs' slots follow those of the disks

@@ -12,6 +12,7 @@ import (
 	"go.yaml.in/yaml/v4"
 
 	"vmctl/vm/cloudinit"
+	"vmctl/vm/parse"
 )
 
 const testUUID = "1b4e28ba-2fa1-11d2-883f-0016d3cca427"
@@ -167,7 +168,7 @@ func TestLimitsCheck(t *testing.T) {
 		"limits io_write":  {IOWrite: 50},
 		"NICs on a bridge": {NetRate: 1 << 20},
 	} {
-		if got := strings.Join(l.check(512<<20, true), "; "); !strings.Contains(got, want) || (got == "") != (want == "") {
+		if got := parse.Join(l.check(512<<20, true), "; "); !strings.Contains(got, want) || (got == "") != (want == "") {
 			t.Errorf("%+v: %q, want %q", l, got, want)
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"unicode"
 
 	"github.com/google/uuid"
+
+	"vmctl/vm/parse"
 )
 
 // ErrBadSpec means that the user must correct the spec.
@@ -18,7 +20,7 @@ var ErrBadSpec = errors.New("bad spec")
 // SpecError lists all problems found in a spec. It matches ErrBadSpec.
 type SpecError struct {
 	Name     string // the guest's name, if known
-	Problems []string
+	Problems Problems
 }
 
 // Error formats a single problem on one line, and several problems on one line each.
@@ -28,20 +30,49 @@ func (e *SpecError) Error() string {
 		head = fmt.Sprintf("bad spec of %q", e.Name)
 	}
 	if len(e.Problems) == 1 {
-		return head + ": " + e.Problems[0]
+		return head + ": " + e.Problems[0].String()
 	}
-	return head + ":\n  " + strings.Join(e.Problems, "\n  ")
+	return head + ":\n  " + parse.Join(e.Problems, "\n  ")
+}
+
+// Field returns the field of all problems, or "" if they concern several.
+func (e *SpecError) Field() (field string) {
+	for i, problem := range e.Problems {
+		if i > 0 && problem.Field != field {
+			return ""
+		}
+		field = problem.Field
+	}
+	return field
+}
+
+// Reason returns the problems without their places.
+func (e *SpecError) Reason() string {
+	var texts []string
+	for _, problem := range e.Problems {
+		texts = append(texts, problem.Text)
+	}
+	return strings.Join(texts, "; ")
 }
 
 // Is reports whether target is ErrBadSpec.
 func (e *SpecError) Is(target error) bool { return target == ErrBadSpec }
 
 // Problems collects validation problems, so that the user sees all of them at once.
-type Problems []string
+type Problems []parse.Problem
 
 // Add appends a problem.
 func (f *Problems) Add(format string, args ...any) {
-	*f = append(*f, fmt.Sprintf(format, args...))
+	f.AddAt("", format, args...)
+}
+
+// AddAt appends a problem that a change of one field solves; see parse.Problem.
+func (f *Problems) AddAt(field, format string, args ...any) {
+	*f = append(*f, parse.Problem{Field: field, Text: fmt.Sprintf(format, args...)})
+}
+
+func (f *Problems) addOfNIC(number int, field, format string, args ...any) {
+	*f = append(*f, parse.Problem{Place: fmt.Sprint("nic ", number), Field: field, Text: fmt.Sprintf(format, args...)})
 }
 
 // Err returns the problems of the named guest as a *SpecError, or nil if there are none.
@@ -85,7 +116,7 @@ func (s Spec) Problems(host Host) Problems {
 // source files may be gone.
 func (s Spec) ValidateChange(oldSpec Spec, h Host) error {
 	existing := oldSpec.Problems(h)
-	f := slices.DeleteFunc(s.Problems(h), func(problem string) bool { return slices.Contains(existing, problem) })
+	f := slices.DeleteFunc(s.Problems(h), func(problem parse.Problem) bool { return slices.Contains(existing, problem) })
 	if len(f) == 0 {
 		return s.CheckCloudInitPasses(oldSpec)
 	}
@@ -105,11 +136,11 @@ const maxCPUModelLength = 512
 // the name appears in process names and command lines.
 func CheckGuestName(name string) error {
 	if name == "" {
-		return &SpecError{Problems: []string{"name is missing"}}
+		return &SpecError{Problems: Problems{{Field: "name", Text: "name is missing"}}}
 	}
 	if !guestNamePattern.MatchString(name) || strings.Contains(name, "..") {
-		return &SpecError{Problems: []string{fmt.Sprintf(
-			"name %q: use 1 to 63 of a-z, 0-9, '-' and '.', begin with a letter or digit, no '..'", name)}}
+		return &SpecError{Problems: Problems{{Field: "name", Text: fmt.Sprintf(
+			"name %q: use 1 to 63 of a-z, 0-9, '-' and '.', begin with a letter or digit, no '..'", name)}}}
 	}
 	return nil
 }
@@ -136,11 +167,11 @@ func flagSuffix(key string) string {
 	return ""
 }
 
-func checkPath(f *Problems, field, path string) {
+func checkPath(f *Problems, field, what, path string) {
 	if path == "" {
 		return
 	}
 	if !filepath.IsAbs(path) || len(path) > 4000 || strings.ContainsFunc(path, unicode.IsControl) {
-		f.Add("%s %q is not an absolute path", field, path)
+		f.AddAt(field, "%s %q is not an absolute path", what, path)
 	}
 }
