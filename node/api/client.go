@@ -26,6 +26,7 @@ type Client struct {
 
 	socket       string
 	node         string // the node that must serve the calls; empty means the agent's own
+	ifGuest      string // the value of IfGuestHeader; may be empty
 	http         *http.Client
 	pingInterval time.Duration // interval between liveness pings during a call
 }
@@ -124,6 +125,9 @@ func (c *Client) open(ctx context.Context, method, path string, body io.Reader, 
 	}
 	if c.node != "" {
 		request.Header.Set(NodeHeader, c.node)
+	}
+	if c.ifGuest != "" {
+		request.Header.Set(IfGuestHeader, c.ifGuest)
 	}
 	for _, path := range imageFallbacks(ctx) {
 		request.Header.Add(ImageFallbackHeader, path)

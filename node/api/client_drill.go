@@ -5,7 +5,8 @@ import "context"
 // DrillPlan describes a drill together with the guest's way back.
 type DrillPlan struct {
 	DrillOptions
-	Stay bool // leave the guest on its new host
+	Stay    bool   // leave the guest on its new host
+	IfGuest string // the condition of the failover; see IfGuestHeader
 
 	OnFailover  func(Drill) error
 	OnMigration func(Migration) error
@@ -13,7 +14,9 @@ type DrillPlan struct {
 
 // RunDrill rehearses a failover, and migrates the guest back. A guest that has booted unexpectedly stays where it is.
 func (c *Client) RunDrill(ctx context.Context, guestName string, plan DrillPlan) (Drill, error) {
-	drill, err := c.Drill(ctx, guestName, plan.DrillOptions)
+	conditional := *c
+	conditional.ifGuest = plan.IfGuest
+	drill, err := conditional.Drill(ctx, guestName, plan.DrillOptions)
 	if err != nil {
 		return drill, err
 	}

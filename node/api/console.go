@@ -111,12 +111,14 @@ func (b *Backend) setAccount(r request, in Account) (Account, error) {
 		summary = "save a user"
 	}
 	summarizeJob(r.Context(), summary)
+	nameAccountOfJob(r.Context(), in.Name)
 
 	in.ChangedBy = r.callingAccount()
 	return b.Access.SetAccount(in)
 }
 
 func (b *Backend) removeAccount(r request) (empty, error) {
+	nameAccountOfJob(r.Context(), r.PathValue("name"))
 	return empty{}, b.Access.RemoveAccount(Account{Name: r.PathValue("name"), IfRevision: r.query("if_revision"), ChangedBy: r.callingAccount()})
 }
 

@@ -138,8 +138,11 @@ func (e Route) handler(b *Backend) http.HandlerFunc {
 	if e.ChangesState() && !e.longLived {
 		local = b.asJob(e.summary, e.Role, local)
 	}
+	if strings.Contains(e.Pattern, "{vm}") {
+		local = b.ifGuestFits(local)
+	}
 	if e.forwarded {
-		local = b.forwardToOwner(b.checkHardware(local))
+		local = b.forwardToOwner(local)
 	}
 	if e.nodeFor != nil {
 		local = b.forwardToChosen(e.nodeFor, local)

@@ -58,17 +58,22 @@ func TestForwardedToOwnerOnce(t *testing.T) {
 	}
 }
 
-func TestOwnerChecksTheHardwareRevision(t *testing.T) {
+func TestOwnerChecksTheConditionsOfARequest(t *testing.T) {
 	_, second, c, _ := startPair(t)
-	second.vm.HardwareRevision = "new"
+	second.vm.Name = "web"
+	second.vm.Run = true
+	second.vm.Revision = "new"
 
-	for revision, isRefused := range map[string]bool{"old": true, "new": false} {
-		response, err := c.open(t.Context(), http.MethodPatch, "/v1/vms/web", strings.NewReader("{}"), http.Header{IfHardwareHeader: {revision}})
+	for condition, want := range map[string]Code{
+		"name=web&run=true&revision=new": "", "name=web&revision=": "",
+		"revision=old": Conflict, "name=db": Conflict, "run=false": Conflict, "exists=false": Conflict, "nmae=web": Usage,
+	} {
+		response, err := c.open(t.Context(), http.MethodPatch, "/v1/vms/web", strings.NewReader("{}"), http.Header{IfGuestHeader: {condition}})
 		if err == nil {
 			response.Body.Close()
 		}
-		if (err != nil) != isRefused || (isRefused && AsError(err).Code != Conflict) {
-			t.Errorf("with the %s revision: %v", revision, err)
+		if asErrorOrZero(err).Code != want {
+			t.Errorf("%s: got %v, want the code %q", condition, err, want)
 		}
 	}
 }

@@ -32,6 +32,8 @@ type HostDeviceOptions struct {
 	DryRun bool              `json:"dry_run,omitempty"`
 	// IfAbsent refuses to change a device that exists.
 	IfAbsent bool `json:"if_absent,omitempty"`
+	// IfUnchanged refuses the change unless the device has just these locations, by node name.
+	IfUnchanged map[string]string `json:"if_unchanged,omitempty"`
 }
 
 // DeviceScan lists the hardware that is plugged into the nodes.

@@ -84,9 +84,9 @@ func (b *Backend) specImagePath(r request, value string) (string, error) {
 
 	unknown := AsError(err)
 	if IsImageName(value) {
-		return "", Errorf(Usage, "%s, and that is not an absolute path", unknown.Message).WithHint("%s", unknown.Hint)
+		return "", Errorf(Usage, "%s, and that is not an absolute path", unknown.Message).WithHint("%s", unknown.Hint).WithCause(unknown.Cause)
 	}
-	return "", Errorf(Usage, "%s: no such file or directory on node %s, and %s", value, b.Node, unknown.Message).WithHint("%s", unknown.Hint)
+	return "", Errorf(Usage, "%s: no such file or directory on node %s, and %s", value, b.Node, unknown.Message).WithHint("%s", unknown.Hint).WithCause(unknown.Cause)
 }
 
 // readDisk reads a disk from the request body, with a path in place of an image's name.

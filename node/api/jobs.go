@@ -43,6 +43,7 @@ type runningJob struct {
 	progress atomic.Pointer[any]
 	failure  atomic.Pointer[Error]
 	summary  atomic.Pointer[string] // replaces Operation; see summarizeJob
+	account  atomic.Pointer[string] // see FinishedJob.Account
 	role     AccountRole            // that starts such a job
 
 	isCancelledByUser atomic.Bool
@@ -93,6 +94,13 @@ func ReportJobProgress(ctx context.Context, update any) {
 func summarizeJob(ctx context.Context, summary string) {
 	if job, ok := ctx.Value(jobKey{}).(*runningJob); ok {
 		job.summary.Store(&summary)
+	}
+}
+
+// nameAccountOfJob says which user or token a call changes.
+func nameAccountOfJob(ctx context.Context, name string) {
+	if job, ok := ctx.Value(jobKey{}).(*runningJob); ok {
+		job.account.Store(&name)
 	}
 }
 

@@ -37,6 +37,8 @@ type FinishedJob struct {
 	// Reason explains a failure. As in the audit log, only callers with the Role that the job needed get it.
 	Reason string      `json:"reason,omitempty"`
 	Role   AccountRole `json:"role"`
+	// Account is the user or token that the job has changed. It is withheld like Reason.
+	Account string `json:"account,omitempty"`
 }
 
 // ReportJobError records why the job of ctx fails. It does nothing if err is nil.
@@ -65,6 +67,9 @@ func (l *JobList) remember(job *runningJob, wasCancelled bool) {
 	finished := FinishedJob{
 		ID: job.ID, Operation: view.Operation, VM: fmt.Sprintf("%.64s", view.VM), User: job.User, Role: job.role,
 		Started: job.Started, Ended: Time{Time: time.Now()}, Outcome: JobDone,
+	}
+	if account := job.account.Load(); account != nil {
+		finished.Account = fmt.Sprintf("%.64s", *account)
 	}
 	if failure != nil && wasCancelled {
 		finished.Outcome = JobCancelled
@@ -113,6 +118,7 @@ func (b *Backend) listFinishedJobs(r request) ([]FinishedJob, error) {
 	for i, job := range jobs {
 		if !role.May(job.Role) {
 			jobs[i].Reason = ""
+			jobs[i].Account = ""
 		}
 	}
 

@@ -41,3 +41,46 @@ func TestJobSaysWhichWayMaintenanceWent(t *testing.T) {
 		t.Errorf("the finished jobs are %+v", jobs)
 	}
 }
+
+type namedSnapshots struct{ Snapshotter }
+
+func (namedSnapshots) ShowSnapshot(context.Context, string, string) (Snapshot, error) {
+	return Snapshot{Name: "first"}, nil
+}
+
+func (namedSnapshots) RemoveSnapshot(context.Context, string, string) error { return nil }
+
+func TestJobNamesASnapshotThatWasGivenByID(t *testing.T) {
+	backend := panickingBackend()
+	backend.Snapshotter = namedSnapshots{}
+	r := httptest.NewRequest(http.MethodDelete, "/v1/vms/web/snapshots/BEVFDZKO", nil)
+	r.Header.Set(forwardedHeader, "b")
+	backend.Handler().ServeHTTP(httptest.NewRecorder(), r)
+
+	jobs := backend.Jobs.Finished()
+	if len(jobs) != 1 || jobs[0].Operation != "remove snapshot first" {
+		t.Errorf("the finished jobs are %+v", jobs)
+	}
+}
+
+type idleAccounts struct{ AccessManager }
+
+func (idleAccounts) RemoveAccount(Account) error { return nil }
+
+func TestJobNamesItsAccountOnlyToAdmins(t *testing.T) {
+	backend := panickingBackend()
+	backend.Access = idleAccounts{}
+	backend.Handler().ServeHTTP(httptest.NewRecorder(), httptest.NewRequest(http.MethodDelete, "/v1/accounts/robot", nil))
+
+	for _, role := range []AccountRole{Look, Operate, Administer} {
+		r := httptest.NewRequest(http.MethodGet, "/v1/jobs/finished", nil)
+		r.Header.Set(forwardedHeader, "b")
+		Caller{User: "anna", Role: role}.set(r.Header)
+		answer := httptest.NewRecorder()
+		backend.Handler().ServeHTTP(answer, r)
+
+		if strings.Contains(answer.Body.String(), "robot") != (role == Administer) {
+			t.Errorf("the role %s gets %s", role, answer.Body)
+		}
+	}
+}

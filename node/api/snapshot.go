@@ -133,7 +133,19 @@ func (b *Backend) listSnapshots(r request) ([]Snapshot, error) {
 }
 
 func (b *Backend) takeSnapshot(r request, options SnapshotOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error) {
-	return b.Snapshotter.TakeSnapshot(r.Context(), r.guest(), options, onProgress)
+	last, err := b.Snapshotter.TakeSnapshot(r.Context(), r.guest(), options, onProgress)
+	if last.Result != nil {
+		summarizeJob(r.Context(), "take snapshot "+last.Result.Name)
+	}
+	return last, err
+}
+
+// summarizeSnapshotJob names the snapshot, which the request may give by its ID. The operation reports one that is missing.
+func (b *Backend) summarizeSnapshotJob(r request, verb string) {
+	snapshot, err := b.showSnapshot(r)
+	if err == nil {
+		summarizeJob(r.Context(), verb+" snapshot "+snapshot.Name)
+	}
 }
 
 func (b *Backend) showSnapshot(r request) (Snapshot, error) {
@@ -141,14 +153,17 @@ func (b *Backend) showSnapshot(r request) (Snapshot, error) {
 }
 
 func (b *Backend) removeSnapshot(r request) (empty, error) {
+	b.summarizeSnapshotJob(r, "remove")
 	return empty{}, b.Snapshotter.RemoveSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"))
 }
 
 func (b *Backend) restoreSnapshot(r request, options RestoreOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error) {
+	b.summarizeSnapshotJob(r, "restore")
 	return b.RestoreSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"), options, onProgress)
 }
 
 func (b *Backend) cloneSnapshot(r request, options CloneOptions, onProgress func(SnapshotProgress)) (SnapshotProgress, error) {
+	b.summarizeSnapshotJob(r, "clone")
 	return b.Cloner.CloneSnapshot(r.Context(), r.guest(), r.PathValue("snapshot"), options, onProgress)
 }
 

@@ -53,6 +53,12 @@ func (b *Backend) takeOverFirst(pattern string, next http.HandlerFunc) http.Hand
 				return
 			}
 		}
+		if node == b.Node {
+			if err := b.checkGuest(r.Context(), r); err != nil {
+				b.writeError(w, r, err)
+				return
+			}
+		}
 		switch isOwner, err := b.Router.TakeOverForCommand(r.Context(), name); {
 		case err != nil:
 			b.writeError(w, r, err)

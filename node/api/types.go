@@ -88,8 +88,8 @@ type VM struct {
 	// now owns the guest.
 	Verified *ReplicaVerification `json:"verified,omitempty"`
 
-	// HardwareRevision is for IfHardwareHeader.
-	HardwareRevision string `json:"hardware_revision,omitempty"`
+	// Revision is for IfGuestHeader.
+	Revision string `json:"revision,omitempty"`
 }
 
 // Covered returns the guest's effective protection level, which may be lower than the configured

@@ -31,7 +31,11 @@ func (g *Guest) Do(ctx context.Context, command Command, run func(context.Contex
 	return g.Operations.do(ctx, command, func(ctx context.Context, op *Operation) error {
 		op.replica = g.Replica
 		checkAndRun := func() error {
-			err := g.RefuseIf(ctx, command.Attempt, command.RefuseIf...)
+			err := operation.CheckCondition(ctx)
+			if err != nil {
+				return err
+			}
+			err = g.RefuseIf(ctx, command.Attempt, command.RefuseIf...)
 			if err != nil {
 				return err
 			}

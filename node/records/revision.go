@@ -6,12 +6,12 @@ import (
 	"encoding/json"
 )
 
-// HardwareRevision changes with the guest's disks, NICs, rules, CDs, devices and pending changes. Viewers see it, so it
-// covers nothing that is secret.
-func (r Guest) HardwareRevision() string {
-	s := r.Spec
+// SettingsRevision changes with each of the guest's settings, pending or applied, and with a disk that replaces its namesake.
+// Viewers see it, so it covers nothing that is secret.
+func (r Guest) SettingsRevision() string {
+	protect, _ := r.PendingProtection()
 	data, _ := json.Marshal([]any{ // cannot fail for these types
-		s.Disks, r.DiskIDs, s.Attachments, s.NICs, s.AllowIn, s.AllowOut, s.CDROMs, s.Devices, r.Pending.Describe(s),
+		r.OwnSpec().WithoutSecrets(), r.DiskIDs, r.Pending.Describe(r.Spec), protect.Protection,
 	})
 	sum := sha256.Sum256(data)
 	return hex.EncodeToString(sum[:8])

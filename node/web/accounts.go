@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/store"
 )
@@ -159,6 +160,7 @@ func (k *Authenticator) SetAccount(a api.Account) (api.Account, error) {
 		err = badPassword
 	case exists && (a.IfAbsent || !a.User || previous.Salt == ""):
 		err = api.Errorf(api.Conflict, "a user or token named %s already exists", a.Name).
+			WithCause(model.CauseNameTaken).
 			WithHint("Choose another name, or first run `vmctl console rm %s`.", a.Name).WithField("name")
 	case !exists && len(all) >= maxAccounts:
 		err = api.Errorf(api.Conflict, "the limit of %d users and tokens is reached", maxAccounts)

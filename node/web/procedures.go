@@ -57,6 +57,7 @@ func (s *Server) runDrill(w http.ResponseWriter, r *http.Request, _ Principal) {
 	drill, err := agent.RunDrill(context.WithoutCancel(r.Context()), r.PathValue("vm"), api.DrillPlan{
 		DrillOptions: api.DrillOptions{Abrupt: options.Abrupt},
 		Stay:         options.Stay,
+		IfGuest:      r.Header.Get(api.IfGuestHeader),
 		OnFailover: func(drill api.Drill) error {
 			send(drillProgress{Phase: "failed-over", Drill: drill})
 			return nil

@@ -41,7 +41,7 @@ func (s *Server) proxyToAgent(w http.ResponseWriter, r *http.Request, who Princi
 			p.Out.Header = http.Header{
 				"Connection": p.Out.Header["Connection"], "Upgrade": p.Out.Header["Upgrade"],
 				api.NodeHeader: p.In.Header[api.NodeHeader], api.DetachHeader: p.In.Header[api.DetachHeader], api.StartHeader: p.In.Header[api.StartHeader],
-				api.ImageFallbackHeader: p.In.Header[api.ImageFallbackHeader], api.IfHardwareHeader: p.In.Header[api.IfHardwareHeader],
+				api.ImageFallbackHeader: p.In.Header[api.ImageFallbackHeader], api.IfGuestHeader: p.In.Header[api.IfGuestHeader],
 			}
 			api.SetCaller(p.In.Context(), p.Out.Header)
 		},

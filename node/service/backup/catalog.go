@@ -11,6 +11,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/backupconfig"
 	"vmctl/node/cluster"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/store"
 )
@@ -141,6 +142,7 @@ func (c *Catalog) target(name string) (records.BackupTarget, error) {
 	}
 	if len(all) == 0 {
 		return records.BackupTarget{}, api.Errorf(api.NotFound, "no backup target is configured").
+			WithCause(model.CauseNoTarget).
 			WithHint("Add one: `vmctl backup target add nas dir:/mnt/nas/vmctl`.")
 	}
 	if name == "" {

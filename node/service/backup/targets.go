@@ -18,6 +18,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/backupconfig"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/node/service/snapshots"
@@ -97,6 +98,7 @@ func (ts *Targets) AddPlace(ctx context.Context, o api.BackupTargetOptions) (api
 		}
 		if old.Name == p.Name && old.URL != p.URL {
 			return api.BackupTarget{}, api.Errorf(api.Conflict, "%s: a target of that name already exists at %s", op, old.URL).
+				WithCause(model.CauseNameTaken).
 				WithHint("Use another name, or remove the existing target: `vmctl backup target rm %s`. Its backups are not deleted.", o.Name)
 		}
 	}

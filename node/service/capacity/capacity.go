@@ -9,6 +9,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/model"
 	"vmctl/node/service"
 	"vmctl/node/service/hardware"
 	"vmctl/node/task"
@@ -148,6 +149,7 @@ func (s *Service) CheckNodeAcceptsGuests(verb, name string) error {
 		return api.Errorf(api.Conflict, "%s %s: node %s is being shut down", verb, name, s.Node)
 	case record.Maintenance:
 		return api.Errorf(api.Conflict, "%s %s: node %s is in maintenance", verb, name, s.Node).
+			WithCause(model.CauseInMaintenance).
 			WithHint("To end maintenance, use `vmctl node maintenance off` on that node. `vmctl migrate` moves a guest or template to another node.")
 	}
 	return nil

@@ -44,6 +44,17 @@ func TestAddingADeviceReplacesNone(t *testing.T) {
 	})
 }
 
+func TestOutdatedEditOfADeviceIsRefused(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		first := map[string]string{n.Node: "usb:04b8:0202"}
+		n.Must(errorOf(n.Devices.AddDevice(t.Context(), api.HostDeviceOptions{Name: "printer", On: first, Force: true}, true)))
+
+		edit := api.HostDeviceOptions{Name: "printer", On: map[string]string{n.Node: "usb:04b8:0203"}, Force: true, IfUnchanged: first}
+		n.Must(errorOf(n.Devices.AddDevice(t.Context(), edit, true)))
+		n.WantRefusal(errorOf(n.Devices.AddDevice(t.Context(), edit, true)), api.Conflict, "in the meantime")
+	})
+}
+
 func TestGuestsCannotShareAnIOMMUGroup(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
 		mapTo := func(name, card string) error {

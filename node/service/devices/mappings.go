@@ -9,6 +9,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/events"
+	"vmctl/node/model"
 	"vmctl/node/peerapi"
 	"vmctl/node/records"
 	"vmctl/node/service"
@@ -133,6 +134,10 @@ func (s *Service) AddDevice(ctx context.Context, options api.HostDeviceOptions, 
 	if exists && options.IfAbsent {
 		return api.HostDevice{}, api.Errorf(api.Conflict, "add device %s: a device of that name already exists", options.Name).WithField("name")
 	}
+	if options.IfUnchanged != nil && !maps.Equal(options.IfUnchanged, old.On) {
+		return api.HostDevice{}, api.Errorf(api.Conflict, "change device %s: somebody has changed or removed it in the meantime", options.Name).
+			WithHint("Nothing was done. Look at the device again.")
+	}
 	if delete(all, options.Name); len(all) >= maxHostDevices {
 		return api.HostDevice{}, api.Errorf(api.Conflict, "add device %s: the limit of %d devices is reached", options.Name, maxHostDevices)
 	}
@@ -143,6 +148,7 @@ func (s *Service) AddDevice(ctx context.Context, options api.HostDeviceOptions, 
 	view := s.view(options.Name, device)
 	if view.VM != "" && old.Type != "" && old.Type != device.Type {
 		return view, api.Errorf(api.Conflict, "change device %s: guest %s has it as a %s device", options.Name, view.VM, old.Type).
+			WithCause(model.CauseDeviceInUse).
 			WithHint("First run `vmctl vm set %s --remove-device %s`.", view.VM, options.Name)
 	}
 	for i, m := range view.Mappings {

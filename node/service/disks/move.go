@@ -16,6 +16,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/model"
 	"vmctl/node/operation"
 	"vmctl/node/peerapi"
 	"vmctl/node/pool"
@@ -334,6 +335,7 @@ func (m *Mover) planSharedMove(ctx context.Context, g *guest.Guest, i int, pool,
 		return nil, api.Errorf(api.Usage, "%s %s: the state of its %s cannot be in a shared pool", what, spec.Name, d.Bus)
 	case g.IsRunning():
 		return nil, api.Errorf(api.Conflict, "%s %s: a disk moves into or out of a shared pool only while its guest is stopped", what, spec.Name).
+			WithCause(model.CauseRunning).
 			WithHint("First stop it with `vmctl vm stop %s`.", spec.Name)
 	}
 	sizes, err := g.Primary.DiskSizes(ctx)

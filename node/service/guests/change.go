@@ -11,6 +11,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/model"
 	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service"
@@ -293,7 +294,8 @@ func (e *Editor) validateChange(ctx context.Context, g *guest.Guest, op *guest.O
 		return spec, nil, err
 	}
 	if spec.Template && !old.Template && (g.ShouldRun() || g.IsRunning()) {
-		return spec, nil, api.Errorf(api.Conflict, "make %s a template: it is running", old.Name).WithHint("First stop it with `vmctl vm stop %s`.", old.Name)
+		return spec, nil, api.Errorf(api.Conflict, "make %s a template: it is running", old.Name).WithCause(model.CauseRunning).
+			WithHint("First stop it with `vmctl vm stop %s`.", old.Name)
 	}
 	if err := checkSameKernelAndDisks(old, spec); err != nil && requested.WithDiskFileChanges == nil {
 		return spec, nil, err
@@ -400,7 +402,8 @@ func (e *Editor) checkHardwareChange(ctx context.Context, g *guest.Guest, op *gu
 		if len(spec.Disks) < len(old.Disks) || len(spec.NICs) < len(old.NICs) {
 			otherwise = ""
 		}
-		return api.Errorf(api.Conflict, "change %s: %s", old.Name, why).WithHint("First stop it with `vmctl vm stop %s`.%s", old.Name, otherwise)
+		return api.Errorf(api.Conflict, "change %s: %s", old.Name, why).WithCause(model.CauseRunning).
+			WithHint("First stop it with `vmctl vm stop %s`.%s", old.Name, otherwise)
 	}
 	if runState, err := guest.EffectiveRunState(ctx, m); err != nil || runState != vm.StateRunning {
 		return cmp.Or(err, error(api.Errorf(api.Conflict, "change %s: it is %s, so it cannot respond to a hot-plug request", old.Name, runState).

@@ -2,11 +2,14 @@ package guests_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/node/operation"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/guests"
@@ -150,17 +153,53 @@ func TestPendingNICLimitsTheRulesAndCanBeRemoved(t *testing.T) {
 		const mac = "52:54:00:00:00:01"
 		p := guests.PendingChanges{Editor: n.Editor, Creator: n.Creator, Power: n.Power}
 		n.MustRun(agenttest.Spec("web", specs.ProtectNone))
-		before := n.Show("web").HardwareRevision
+		before := n.Show("web").Revision
 
 		n.Must(errorOf(p.AddNICOrDefer(t.Context(), "web", specs.NIC{Type: specs.NICUser, MAC: mac}, false)))
-		if v := n.Show("web"); len(v.Pending) == 0 || v.HardwareRevision == before {
-			t.Fatalf("%v is pending, and the revision is %s as before", v.Pending, v.HardwareRevision)
+		if v := n.Show("web"); len(v.Pending) == 0 || v.Revision == before {
+			t.Fatalf("%v is pending, and the revision is %s as before", v.Pending, v.Revision)
 		}
 		n.WantRefusal(n.Set("web", "allow_in: ['tcp:22']", false), api.Conflict, "pending changes")
 
 		n.Must(errorOf(n.Editor.RemoveNIC(t.Context(), "web", mac)))
 		if pending := n.Show("web").Pending; len(pending) > 0 {
 			t.Errorf("%v is still pending", pending)
+		}
+	})
+}
+
+func TestBadSpecNamesItsFieldAndReason(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		n.MustRun(agenttest.Spec("web", specs.ProtectNone))
+
+		for patch, want := range map[string][2]string{
+			`{"cpus": 1, "memory": "lots"}`:          {"memory", `size "lots"`},
+			`{"cpus": 1, "memory": "128"}`:           {"memory", "memory 128 is less"},
+			`{"cpus": 0}`:                            {"cpus", "cpus: use more than 0"},
+			`{"limits": {"io_read": "fast"}}`:        {"limits.io_read", `size "fast"`},
+			`{"limits": {"cpu_weight": -1}}`:         {"limits.cpu_weight", "limits cpu_weight"},
+			`{"nics": [{"type": "user", mac: "x"}]}`: {"nics.mac", `mac "x"`},
+			`{"allow_in": ["foo"]}`:                  {"allow_in", "allow-in: "},
+			`{"cloud_init": {"gateway": "x"}}`:       {"cloud_init.gateway", "cloud_init gateway"},
+		} {
+			var sent struct{ Message, Field, Reason string }
+			data, _ := json.Marshal(api.AsSpecError(n.Set("web", patch, false)))
+			n.Must(json.Unmarshal(data, &sent))
+			if sent.Field != want[0] || !strings.HasPrefix(sent.Reason, want[1]) || !strings.Contains(sent.Message, "bad spec") {
+				t.Errorf("%s: got %s, want %q", patch, data, want)
+			}
+		}
+	})
+}
+
+func TestEditChecksItsConditionInItsTurn(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		n.MustRun(agenttest.Spec("web", specs.ProtectNone))
+		outdated := operation.WithCondition(t.Context(), func() error { return api.Errorf(api.Conflict, "outdated") })
+
+		n.WantRefusal(errorOf(n.Editor.Change(outdated, "web", []byte("description: mine"), false)), api.Conflict, "outdated")
+		if description := n.Show("web").Description; description != "" {
+			t.Errorf("the description is %q", description)
 		}
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/guest"
+	"vmctl/node/model"
 	"vmctl/node/operation"
 	"vmctl/node/peerapi"
 	"vmctl/node/records"
@@ -193,6 +194,7 @@ func (p *Power) start(ctx context.Context, g *guest.Guest, op *guest.Operation, 
 func (p *Power) orderStart(ctx context.Context, g *guest.Guest, admit func() error) error {
 	if g.Spec().Template {
 		return api.Errorf(api.Conflict, "start %s: it is a template", g.Name()).
+			WithCause(model.CauseTemplate).
 			WithHint("Clone it with `vmctl vm clone`, or run `vmctl vm set %s --template=false`.", g.Name())
 	}
 	if err := g.Gate.CheckHeld(); err != nil {

@@ -158,7 +158,7 @@ func (s *Viewer) viewBrief(ctx context.Context, g *guest.Guest, query stateQuery
 		Kept: s.diverged.Describe(g), Promote: s.promotionAdvice(ctx, g), Filling: viewInstantRestore(now), Backup: s.backupStatus(g.ID),
 		DR:      s.otherSites.CopyOf(g.ID),
 		Pending: now.Record().Pending.Describe(spec),
-		Created: api.Time{Time: now.Record().Created}, HardwareRevision: now.Record().HardwareRevision(),
+		Created: api.Time{Time: now.Record().Created}, Revision: now.Record().SettingsRevision(),
 	}
 	if pending, isPending := now.Record().PendingProtection(); isPending {
 		v.Protection.Pending = pending.Protection.Level

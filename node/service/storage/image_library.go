@@ -14,6 +14,7 @@ import (
 
 	"vmctl/ha/wire"
 	"vmctl/node/api"
+	"vmctl/node/model"
 	"vmctl/node/peerapi"
 	"vmctl/node/service"
 	"vmctl/vm/disk"
@@ -84,11 +85,12 @@ func (l *ImageLibrary) FindImage(ctx context.Context, name string) (api.Image, e
 		return chooseImage(images, l.Node)
 	}
 
-	hint := "`vmctl image ls` lists the images, and `vmctl image upload FILE` adds one."
+	const hint = "`vmctl image ls` lists the images, and `vmctl image upload FILE` adds one."
+	missing := api.Errorf(api.NotFound, "no image is named %.200q", name)
 	if len(silent) > 0 {
-		hint += " These nodes do not answer, and may have it: " + strings.Join(silent, ", ") + "."
+		return api.Image{}, missing.WithHint(hint+" These nodes do not answer, and may have it: %s.", strings.Join(silent, ", "))
 	}
-	return api.Image{}, api.Errorf(api.NotFound, "no image is named %.200q", name).WithHint("%s", hint)
+	return api.Image{}, missing.WithHint(hint).WithCause(model.CauseNoImage)
 }
 
 // chooseImage chooses among images of one name. Those from different sources are not versions of each other.

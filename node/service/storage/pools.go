@@ -13,6 +13,7 @@ import (
 	"vmctl/node/events"
 	"vmctl/node/guest"
 	"vmctl/node/lease"
+	"vmctl/node/model"
 	"vmctl/node/pool"
 	"vmctl/node/service"
 	"vmctl/node/service/capacity"
@@ -154,6 +155,7 @@ func (s *Service) RemovePool(ctx context.Context, name string) error {
 	}
 	if len(users) > 0 && name != specs.LocalPool {
 		return api.Errorf(api.Conflict, "remove pool %s: it holds disks or replicas of %s", name, strings.Join(users, ", ")).
+			WithCause(model.CausePoolInUse).
 			WithHint("Move them to another pool with `vmctl vm disk move`.")
 	}
 	if err := s.pools.Remove(ctx, name); err != nil {

@@ -26,7 +26,7 @@ const { act } = await import('../pages/parts/power.js');
 const { edit } = await import('../pages/parts/settings.js');
 const { removeTarget } = await import('../pages/views/backups.js');
 const { actionsFor, applyTo } = await import('../pages/views/guests.js');
-const { drainText } = await import('../pages/views/hosts.js');
+const { drainText, mapDevice } = await import('../pages/views/hosts.js');
 const { set } = await import('../pages/views/access.js');
 const { create } = await import('../pages/views/create.js');
 
@@ -59,28 +59,46 @@ test('a form tells the agent what it was filled from', async t => {
   removeTarget({ name: 'nas', url: 'dir:/a' });
   assert.match((await sent({})).path, /if_url=dir%3A%2Fa$/);
 
-  const guest = { name: 'web', uuid: '1', hardware_revision: 'r2', pending: [] };
-  for (const open of [() => removeDisk(guest, { name: 'disk1' }), () => editFirewall(guest, guest), () => discard(guest)]) {
-    open();
-    assert.equal((await sent({})).headers['Vmctl-If-Hardware'], 'r2');
-  }
+  mapDevice(['a', 'b'], { name: 'printer', mappings: [{ node: 'a', location: 'usb:1:2' }] });
+  assert.deepEqual((await sent({ name: 'printer', 'on-a': 'usb:1:3' })).body.if_unchanged, { a: 'usb:1:2' });
 });
 
-test('a bulk action leaves a guest alone that has changed meanwhile', async t => {
-  const guests = ['same', 'renamed', 'stopped', 'removed'].map(name => ({ name, uuid: name, run: true }));
-  const writes = serve(t, { vms: [guests[0], { ...guests[1], name: 'db' }, { ...guests[2], run: false }] });
+test('the form of a guest names the guest, its run state and the settings that it has shown', async t => {
+  const writes = serve(t, {});
+  const guest = { name: 'web', uuid: '1', run: true, revision: 'r2', pending: [] };
+  const conditionOf = async (open, values = {}) => {
+    open();
+    await globalThis.openForm.work(values, Object.assign(() => {}, { allowCancel() {} })).catch(() => {}); // no progress is served
+    return writes.pop().headers['Vmctl-If-Guest'];
+  };
+
+  const editMemory = () => edit(guest, { name: 'web', uuid: '1' }, '', [{ flag: 'memory', path: 'memory' }]);
+  for (const open of [editMemory, () => removeDisk(guest, { name: 'disk1' }), () => editFirewall(guest, guest), () => discard(guest)]) {
+    assert.equal(await conditionOf(open, { memory: '48M' }), 'name=web&run=true&revision=r2');
+  }
+
+  const backup = { uuid: '1', time: '2027-01-04T02:00:00Z' };
+  for (const open of [() => act(guest, 'kill'), () => act(guest, 'stop'), () => restore('web', backup, guest)]) {
+    assert.equal(await conditionOf(open), 'name=web&run=true');
+  }
+  assert.equal(await conditionOf(() => restore('web', backup)), 'exists=false');
+});
+
+test('a bulk action continues after the agent has refused a guest that has changed', async t => {
+  const guests = ['renamed', 'same'].map(name => ({ name, uuid: name, run: true }));
+  const fetch = t.mock.method(globalThis, 'fetch', async (_, { headers }) =>
+    headers['Vmctl-If-Guest'] === 'name=same&run=true' ? Response.json({}) : Response.json({ error: { message: 'changed' } }, { status: 409 }));
   globalThis.answer = {};
   t.after(() => delete globalThis.answer);
 
   await applyTo(guests, actionsFor([]).find(action => action.command === 'vm kill'));
-  assert.deepEqual(writes.map(write => write.path), ['/v1/vms/same/kill']);
-  assert.match(jobs.get().at(-1).error.message, /3 of 4/);
+  assert.equal(fetch.mock.callCount(), 2);
+  assert.match(jobs.get().at(-1).error.message, /1 of 2/);
 });
 
 test('a bulk migration has a line for each guest', async t => {
-  const guests = [{ name: 'web', uuid: '1', owner: 'a' }, { name: 'db', uuid: '2', owner: 'a' }];
-  t.mock.method(globalThis, 'fetch', async (_, { method }) =>
-    method === 'GET' ? Response.json({ vms: [guests[0], { ...guests[1], owner: 'b' }] }) : new Response('{"phase": "done", "to": "b"}\n'));
+  const guests = [{ name: 'web', uuid: '1', owner: 'a' }, { name: 'db', uuid: '2', owner: 'b' }];
+  t.mock.method(globalThis, 'fetch', async () => new Response('{"phase": "done", "to": "b"}\n'));
   globalThis.answer = { to: 'b' };
   t.after(() => delete globalThis.answer);
 
@@ -101,19 +119,12 @@ test('dialogs have the cautions and refusals of the agent', () => {
 });
 
 test('dialogs say what a choice deletes, and what cannot be restored', () => {
-  edit({ protection: { level: 'resume' } }, '', []);
+  edit({}, { protection: { level: 'resume' } }, '', []);
   assert.match(globalThis.openForm.text({ protection: 'none' }), /replica is deleted/);
   assert.ok(!globalThis.openForm.text({ protection: 'restart' }));
 
   restore('web', { time: '2027-01-04T02:00:00Z' }, { name: 'web', run: true, refusals: { restore: 'its host does not answer' } });
   assert.match(globalThis.openForm.text({}), /A new guest/);
-});
-
-test('a refusal stands at the one of several settings that causes it', async t => {
-  t.mock.method(globalThis, 'fetch', async (_, { body }) =>
-    body?.includes('lots') ? Response.json({ error: { code: 'usage', message: 'bad' } }, { status: 400 }) : Response.json({}));
-  edit({ uuid: '1' }, '', [{ flag: 'cpus', path: 'cpus' }, { flag: 'memory', path: 'memory' }]);
-  await assert.rejects(globalThis.openForm.work({ cpus: '2', memory: 'lots' }), { field: 'memory' });
 });
 
 test('a logout asks before it ends an upload', async t => {

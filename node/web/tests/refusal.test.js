@@ -15,11 +15,19 @@ test('advice names the fields of the form, and commands stay as they are', () =>
   assert.equal(hint, 'Use “New name”, “Only the disks” or --other. Or run `vmctl x --as y`.');
 });
 
-test('a refusal names no spec, line or key', () => {
-  const shown = message => fitRefusal({ message }, fields).message;
-  assert.equal(shown('bad spec of "web": line 1: io_read: size "fast": unknown unit'), 'size "fast": unknown unit');
-  assert.equal(shown('bad spec of "web": nic 0: mac "x" is none'), 'mac "x" is none');
-  assert.equal(shown('do not fit: nic 0 has type user'), 'do not fit: nic 0 has type user');
+test('a form shows the reason of a bad spec, and any other message as it is', () => {
+  assert.equal(fitRefusal({ message: 'bad spec of "web": line 1: io_read: no unit', reason: 'no unit' }, fields).message, 'no unit');
+  assert.equal(fitRefusal({ message: 'label "line 1: x"' }, fields).message, 'label "line 1: x"');
+});
+
+test('a key of the spec finds its field', () => {
+  const fieldOf = field => fitRefusal({ message: '', field }, [...fields, { name: 'io-read', key: 'limits.io_read' }]).field;
+  assert.equal(fieldOf('limits.io_read'), 'io-read');
+  assert.equal(fieldOf('disks.size'), 'size');
+});
+
+test('advice names the page of the console that does the job', () => {
+  assert.match(fitRefusal({ message: '', cause: 'no-image', hint: '`vmctl image upload FILE`' }, fields).hint, /^[^`]*Hosts[^`]*$/);
 });
 
 test('a refusal stands at the field that the agent names, or else at the only changed one', () => {

@@ -23,14 +23,14 @@ const failure = said => Object.assign(new Error(said.message), said);
 
 export const ofGuest = (name, ...more) => '/v1/vms/' + [name, ...more].map(encodeURIComponent).join('/');
 
-const headersFor = ({ node, detach, name, hardware } = {}) => ({
+const headersFor = ({ node, detach, name, ifGuest } = {}) => ({
   ...user, ...node && { 'Vmctl-Node': node }, ...detach && { 'Vmctl-Detach': 'true' }, ...name && { 'Vmctl-Call': name },
-  ...hardware && { 'Vmctl-If-Hardware': hardware },
+  ...ifGuest && { 'Vmctl-If-Guest': String(new URLSearchParams(ifGuest)) },
 });
 
 // request sends a call. routing may name the node that serves it, and detach it from this page.
-// A call that routing gives a name is detached too, and can be cancelled by that name. With hardware, the agent refuses
-// the call if the guest no longer has that hardware_revision.
+// A call that routing gives a name is detached too, and can be cancelled by that name. With ifGuest, the agent refuses
+// the call if the guest no longer has those values.
 export async function request(method, path, body, signal, routing) {
   let answer;
   if (logout) await logout;
@@ -47,8 +47,13 @@ export async function request(method, path, body, signal, routing) {
 
 export const call = async (...what) => (await request(...what)).json();
 
-// ifUnchanged is the routing of a call that depends on the guest's disks, NICs, rules, CDs or devices as they were read.
-export const ifUnchanged = guest => ({ hardware: guest.hardware_revision });
+// ifSame is the routing of a call that is meant for a guest with the name and the run state that the page has shown.
+export const ifSame = ({ name, run }) => ({ ifGuest: { name, run: Boolean(run) } });
+
+// ifUnchanged is like ifSame, for a call that also depends on the guest's settings.
+export const ifUnchanged = guest => ({ ifGuest: { ...ifSame(guest).ifGuest, revision: guest.revision ?? '' } });
+
+export const ifAbsent = { ifGuest: { exists: false } };
 
 // stream passes each line of a newline-delimited JSON response to each, and returns the last line.
 export async function stream(method, path, body, signal, each, routing) {

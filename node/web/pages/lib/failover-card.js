@@ -1,5 +1,6 @@
 // The words and figures on the card of a failover.
 import { seconds } from './format.js';
+import { isEventOf } from './identity.js';
 import { t } from '../words.js';
 
 /**
@@ -14,7 +15,7 @@ import { t } from '../words.js';
  * @property {string} claimed
  * @property {string} time
  * @property {string} [running]
- * @property {{ time: string, severity: string, message: string }[]} steps
+ * @property {{ time: string, severity: string, message: string, detail?: Record<string, string> }[]} steps
  */
 
 /** @type {Record<string, string | undefined>} */
@@ -28,6 +29,13 @@ export const isRehearsal = failover => failover.cause in rehearsals;
  * @param {Failover} failover
  */
 export const isFailure = failover => !isRehearsal(failover) && failover.outcome !== 'stopped';
+
+/**
+ * @param {{ uuid: string, name: string, created?: string }} guest
+ * @param {Failover[]} failovers The newest is first.
+ */
+export const lastDrillOf = (guest, failovers) => failovers.find(({ cause, vm, time, steps }) =>
+  cause === 'drill' && isEventOf(guest, { vm, at: Date.parse(time), detail: steps?.find(step => step.detail?.uuid)?.detail }));
 
 /** How long after a rehearsal's end the former host may still report its effects, in ms. */
 const rehearsalMargin = 5000;

@@ -4,11 +4,12 @@ import { usePoll } from './poll.js';
 
 /**
  * useFailovers returns those of the last hours, newest first, or nothing until the first answer.
- * @param {{ status: import('./health.js').Status }} pair
+ * @param {{ status: { vms: { owner: string, health?: string }[] } }} pair
  * @param {number} hours
+ * @param {number} [every] The time between polls, in ms.
  * @returns {import('./failover-card.js').Failover[] | undefined}
  */
-export function useFailovers({ status }, hours) {
+export function useFailovers({ status }, hours, every = 10000) {
   /** @param {AbortSignal} signal */
   const ask = signal => {
     const since = new Date(Date.now() - hours * 3600e3).toISOString();
@@ -17,5 +18,5 @@ export function useFailovers({ status }, hours) {
 
   // A failover shows in the status first, so the poll itself can be slow.
   const places = status.vms.map(guest => `${guest.owner} ${guest.health}`).join();
-  return usePoll(ask, 10000, [hours, places]).value;
+  return usePoll(ask, every, [hours, places]).value;
 }

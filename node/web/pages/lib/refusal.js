@@ -1,14 +1,18 @@
 // Fits a refusal of the agent to the form that has caused it.
+import { advice } from '../words/advice.js';
 
 /**
- * @typedef {{ message: string, hint?: string, code?: string, field?: string }} Refusal
- * @typedef {{ name: string, label: string, flag: string, isCheck: boolean, isChanged: boolean }} FormField
+ * @typedef {{ message: string, reason?: string, hint?: string, code?: string, cause?: string, field?: string }} Refusal
+ * @typedef {{ name: string, label: string, flag: string, key?: string, isCheck: boolean, isChanged: boolean }} FormField
  */
 
 const flagWithValue = /(?<![\w-])--([a-z][a-z-]*)(?: [A-Z][A-Z-]+\b)?/g;
 
-// A form has neither a spec nor lines, and its field stands in for the key.
-const placeInSpec = /^bad spec(?: of "(?:[^"\\]|\\.)*")?:\s+|\b(?:line|nic|disk) \d+: (?:[a-z]+_[a-z_]+: )?/g;
+/**
+ * hintOf advises a page of the console if that can do what the agent's hint has a command for.
+ * @param {Refusal} refusal
+ */
+export const hintOf = ({ cause = '', hint = '' }) => advice[cause] ?? hint;
 
 /**
  * inFormWords replaces the flags that the form has with their labels. Commands, which stand between backticks, stay.
@@ -32,7 +36,8 @@ function inFormWords(text, fields) {
 function fieldAtFault({ field, code }, fields) {
   const changed = fields.filter(one => one.isChanged);
   const suspect = code === 'usage' && changed.length === 1 ? changed[0] : undefined;
-  const found = fields.find(one => one.name === field) ?? suspect;
+  const lastKey = field?.split('.').at(-1);
+  const found = fields.find(one => field && one.key === field) ?? fields.find(one => one.name === lastKey) ?? suspect;
   return found && !found.isCheck ? found.name : undefined;
 }
 
@@ -42,8 +47,8 @@ function fieldAtFault({ field, code }, fields) {
  * @returns {Refusal} Its field is set only if the form can show the refusal there.
  */
 export const fitRefusal = (refusal, fields) => ({
-  message: inFormWords(refusal.message.replace(placeInSpec, ''), fields),
-  hint: refusal.hint && inFormWords(refusal.hint, fields),
+  message: inFormWords(refusal.reason ?? refusal.message, fields),
+  hint: inFormWords(hintOf(refusal), fields),
   field: fieldAtFault(refusal, fields),
 });
 

@@ -1,6 +1,6 @@
 // Gives a guest a disk of a snapshot or a backup, from which a user can fetch files.
 import { html } from '../lib/ui.js';
-import { call, ofGuest } from '../lib/api.js';
+import { call, ifSame, ofGuest } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
 import { Field } from './bits.js';
 import { choices, operate } from './operate.js';
@@ -21,6 +21,7 @@ const disksOf = source => source.disks.map(disk => disk.name).filter(name => nam
  * @param {Guest[]} guests
  */
 function attach(label, source, guests) {
+  const byUUID = Object.fromEntries(guests.map(guest => [guest.uuid, guest]));
   const names = Object.fromEntries(guests.map(guest => [guest.uuid, guest.name]));
 
   return operate({
@@ -33,7 +34,8 @@ function attach(label, source, guests) {
         options=${source.uuid in names ? names : { '': targets.choose, ...names }} />
     </div>`,
     command: ({ guest, disk }) => commandLine('vm disk add', [names[guest] ?? 'NAME'], { from: `${source.id}:${disk}` }),
-    work: ({ guest, disk }) => call('POST', ofGuest(guest, 'attachments'), { from: `${source.id}:${disk}` }),
+    work: ({ guest, disk }) =>
+      call('POST', ofGuest(guest, 'attachments'), { from: `${source.id}:${disk}` }, undefined, ifSame(byUUID[guest])),
   });
 }
 

@@ -1,6 +1,6 @@
 // Lists of backups, and the forms that run, test, restore and schedule them.
 import { html, useState } from '../lib/ui.js';
-import { call, ofGuest } from '../lib/api.js';
+import { call, ifAbsent, ifSame, ofGuest } from '../lib/api.js';
 import { commandLine, withoutEmpty } from '../lib/command.js';
 import { useBackupNews } from '../lib/events.js';
 import { bytes, moment, seconds, zonedMoment } from '../lib/format.js';
@@ -36,8 +36,10 @@ export const backUp = (guest, targetNames) => guest.refusals?.capture ? explainR
   title: t.backUpNamed(guest.name), verb: t.backUp,
   fields: html`<${TargetField} names=${targetNames} chosen=${guest.backup?.place} /><${Field} label=${t.description} name="description" />${captureFields()}`,
   command: values => commandLine('backup run', [guest.name], { ...captureFlags(values), description: values.description }),
-  work: async (values, tell) =>
-    backupOutcome(await detached(ofGuest(guest.uuid, 'backup'), { place: values.place, description: values.description, ...captureOptions(values) }, tell)),
+  work: async (values, tell) => {
+    const options = { place: values.place, description: values.description, ...captureOptions(values) };
+    return backupOutcome(await detached(ofGuest(guest.uuid, 'backup'), options, tell, ifSame(guest)));
+  },
 });
 
 const periods = Object.keys(t.keep);
@@ -136,7 +138,7 @@ export function restore(name, { uuid, id, place, time, memory }, guest) {
     discard_current: exists && !keep, no_memory: Boolean(boot), start: Boolean(start), instant: Boolean(instant), accept_loss: Boolean(loss),
   });
   operate({
-    title: t.restoreNamed(name), verb: t.restore, danger: exists, guest, forcible: true,
+    title: t.restoreNamed(name), verb: t.restore, danger: exists, forcible: true,
     text: ({ as, boot, start }) => {
       if (as || refusal) return stored.asNewGuest(moment(time));
       if (!exists) return t.recreateText(moment(time));
@@ -153,8 +155,9 @@ export function restore(name, { uuid, id, place, time, memory }, guest) {
       id, from: place, as: values.as, ...Object.fromEntries(Object.entries(optionsOf(values)).map(([key, value]) => [key.replace('_', '-'), value])),
     }),
     work: async ({ as, ...values }, tell, _, force) => {
-      if (!exists && !as && (await currentGuests()).some(one => one.uuid === uuid)) throw new Error(t.changedMeanwhile(name));
-      const last = await detached(as ? ofBackups(uuid, 'clone') : ofGuest(uuid, 'restore-backup'), { id, place, as, ...optionsOf(values), force }, tell);
+      const options = { id, place, as, ...optionsOf(values), force };
+      const last = as ? await detached(ofBackups(uuid, 'clone'), options, tell)
+        : await detached(ofGuest(uuid, 'restore-backup'), options, tell, exists ? ifSame(guest) : ifAbsent);
       const guests = await currentGuests().catch(() => []); // the restore has succeeded nevertheless
       return restoreOutcome(last, guests.find(one => as ? one.name === as : one.uuid === uuid));
     },

@@ -1,5 +1,6 @@
 // Small components that several views share.
 import { createContext, html, useContext, useId, useState } from '../lib/ui.js';
+import { hintOf } from '../lib/refusal.js';
 import { Icon } from './icon.js';
 import { t } from '../words.js';
 
@@ -16,7 +17,7 @@ export const Bar = ({ part, label }) => html`
 export const withCode = text => text.split('`').map((part, i) => i % 2 ? html`<code>${part}</code>` : part);
 
 export const Failure = ({ error, id }) => error && html`
-  <div class="note bad" role="alert" id=${id}><p>${withCode(error.message)}</p>${error.hint && html`<p>${withCode(error.hint)}</p>`}</div>`;
+  <div class="note bad" role="alert" id=${id}><p>${withCode(error.message)}</p>${hintOf(error) && html`<p>${withCode(hintOf(error))}</p>`}</div>`;
 
 // Refused holds the refusal of a form, which the field that it names shows.
 export const Refused = createContext();

@@ -8,7 +8,7 @@ import { t } from '../words.js';
 import { boot } from '../words/guest.js';
 
 /**
- * @import { Values } from '../lib/types.js'
+ * @import { Guest, Values } from '../lib/types.js'
  * @typedef {{ name: string, uuid: string, kernel?: string, boot?: string[], cdroms?: object[], disks?: { name: string, bus?: string }[] }} Spec
  */
 
@@ -24,8 +24,11 @@ function devicesOf({ disks = [], cdroms = [] }) {
 /** @param {Values} values */
 const orderOf = values => [...new Set(Object.values(values).filter(Boolean))];
 
-/** @param {Spec} spec */
-function edit(spec) {
+/**
+ * @param {Guest} guest
+ * @param {Spec} spec
+ */
+function edit(guest, spec) {
   const devices = devicesOf(spec);
   const options = { '': boot.unset, ...Object.fromEntries(devices.map(device => [device, labelOf(device)])) };
   const places = devices.slice(0, Math.max(boot.places.length, spec.boot?.length ?? 0));
@@ -35,12 +38,12 @@ function edit(spec) {
     text: boot.text,
     fields: places.map((_, i) => html`<${Field} label=${boot.places[i] ?? i + 1} name="boot${i}" options=${options} defaultValue=${spec.boot?.[i] ?? ''} />`),
     command: values => `${commandLine('vm set', [spec.name])} --boot ${quoted(orderOf(values).join(','))} --pending`,
-    work: values => orAtNextStart('PATCH', spec.uuid, { boot: orderOf(values) }),
+    work: values => orAtNextStart('PATCH', guest, { boot: orderOf(values) }),
   });
 }
 
-/** @param {{ spec: Spec, nextSpec: Spec }} props */
-export const BootOrder = ({ spec, nextSpec }) => !spec.kernel && devicesOf(spec).length > 0 && html`
-  <${Card} title=${boot.title} actions=${[[t.change, () => edit(nextSpec)]]}>
+/** @param {{ guest: Guest, spec: Spec, nextSpec: Spec }} props */
+export const BootOrder = ({ guest, spec, nextSpec }) => !spec.kernel && devicesOf(spec).length > 0 && html`
+  <${Card} title=${boot.title} actions=${[[t.change, () => edit(guest, nextSpec)]]}>
     <p>${spec.boot?.map(labelOf).join(' → ') || boot.standard}</p>
   <//>`;

@@ -1,6 +1,6 @@
 // The disks that a guest's former hosts have kept after failovers.
 import { html } from '../lib/ui.js';
-import { call, ofGuest, stream } from '../lib/api.js';
+import { call, ifSame, ofGuest, stream } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
 import { bytes, moment } from '../lib/format.js';
 import { Badge, Field } from './bits.js';
@@ -23,7 +23,7 @@ const exportDisks = (guest, { node, epoch }) => operate({
     /** @param {{ done_bytes: number, total_bytes: number }} now */
     const report = now => tell({ detached: true, progress: now.done_bytes / now.total_bytes || undefined });
     const options = { epoch, directory: directory.trim() };
-    const last = await stream('POST', ofGuest(guest.uuid, 'export-kept'), options, undefined, report, { node, detach: true });
+    const last = await stream('POST', ofGuest(guest.uuid, 'export-kept'), options, undefined, report, { node, detach: true, ...ifSame(guest) });
     if (!last?.done) throw new Error(t.brokenOff);
 
     return { text: diverged.exported(last.files ?? []), warnings: last.exact ? [] : [diverged.inexact], stays: true };
@@ -41,7 +41,7 @@ const removeDisks = (guest, { node, epoch }) => operate({
   verb: t.remove,
   danger: true,
   command: () => commandLine('vm diverged', [guest.name], { rm: epoch, node }),
-  work: () => call('DELETE', `${ofGuest(guest.uuid, 'kept', epoch)}?here=true`, undefined, undefined, { node }),
+  work: () => call('DELETE', `${ofGuest(guest.uuid, 'kept', epoch)}?here=true`, undefined, undefined, { node, ...ifSame(guest) }),
 });
 
 /** @param {{ disks: DivergedDisks }} props */

@@ -1,7 +1,10 @@
 // The rehearsal of one guest's failover.
 import { html } from '../lib/ui.js';
+import { ifSame } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
-import { seconds, sentence } from '../lib/format.js';
+import { cardOf, lastDrillOf } from '../lib/failover-card.js';
+import { useFailovers } from '../lib/failovers.js';
+import { moment, seconds, sentence } from '../lib/format.js';
 import { carryOut } from '../lib/jobs.js';
 import { isProtected } from '../lib/pair.js';
 import { Check } from './bits.js';
@@ -9,7 +12,7 @@ import { Card, operate } from './operate.js';
 import { drill } from '../words/guest.js';
 
 /**
- * @import { Guest, May, Values } from '../lib/types.js'
+ * @import { Guest, May, Pair, Values } from '../lib/types.js'
  * @typedef {{ drill: { from: string, to: string, booted: boolean, downtime_seconds: number } }} Progress
  */
 
@@ -27,22 +30,33 @@ const runDrill = guest => operate({
   title: drill.named(guest.name),
   text: drill.text,
   verb: drill.verb,
-  guest,
   fields: html`
     <${Check} label=${drill.abrupt} name="abrupt" required=${guest.protection.level === 'restart'} />
     <${Check} label=${drill.stay} name="stay" />`,
   command: values => commandLine('ha drill', [guest.name], optionsOf(values)),
   work: async (values, tell) => {
     const report = (/** @type {Progress} */ progress) => tell({ detached: true, text: outcomeOf(progress) });
-    const last = await carryOut(`/drills/${encodeURIComponent(guest.uuid)}`, optionsOf(values), undefined, report);
+    const last = await carryOut(`/drills/${encodeURIComponent(guest.uuid)}`, optionsOf(values), undefined, report, ifSame(guest));
 
     const wayBack = values.stay ? '' : ` ${drill.returned(last.drill.from)}`;
     return { text: outcomeOf(last) + wayBack, stays: true };
   },
 });
 
-/** @param {{ guest: Guest, may: May }} props */
-export const Drill = ({ guest, may }) => may('administer') && isProtected(guest) && guest.state === 'running' && html`
+const historyDays = 90;
+
+/** @param {{ guest: Guest, pair: Pair }} props */
+function LastDrill({ guest, pair }) {
+  const failovers = useFailovers(pair, historyDays * 24, 60000);
+  if (!failovers) return null;
+
+  const last = lastDrillOf(guest, failovers);
+  return html`<p>${last ? drill.last(moment(last.time), last.to, cardOf(last).outcome) : drill.none(historyDays)}</p>`;
+}
+
+/** @param {{ guest: Guest, pair: Pair, may: May }} props */
+export const Drill = ({ guest, pair, may }) => may('administer') && isProtected(guest) && guest.state === 'running' && html`
   <${Card} title=${drill.title} actions=${[!guest.refusals?.migrate && [drill.verb, () => runDrill(guest)]]}>
     <p class="quiet">${drill.intro} ${guest.refusals?.migrate && sentence(guest.refusals.migrate)}</p>
+    <${LastDrill} ...${{ guest, pair }} />
   <//>`;

@@ -60,7 +60,10 @@ export function enrolSelf(name, hasFactor) {
   }));
 }
 
-/** @param {string} name */
-export const enrolOther = name => enrol(name, null, async ({ secret, code }) => {
-  showCodes(await call('POST', '/v1/accounts', { name, user: true, change_totp: { secret, one_time_password: code } }));
+/**
+ * @param {string} name
+ * @param {string} revision
+ */
+export const enrolOther = (name, revision) => enrol(name, null, async ({ secret, code }) => {
+  showCodes(await call('POST', '/v1/accounts', { name, user: true, if_revision: revision, change_totp: { secret, one_time_password: code } }));
 });

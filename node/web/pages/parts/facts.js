@@ -20,28 +20,24 @@ function poolsOf(guest, name) {
   return [pool, replicaPool].some(one => one && one !== 'local') && t.inPools(pool, replicaPool, shared);
 }
 
-// PATCH replaces the whole list of drives, so setDrive fetches the current list first.
-async function setDrive(guest, number, drive) {
-  const now = await call('GET', ofGuest(guest.uuid)), { spec } = now;
-  if (!spec.cdroms?.[number]) throw new Error(t.changedMeanwhile(guest.name));
-  return call('PATCH', ofGuest(guest.uuid), { cdroms: spec.cdroms.with(number, drive) }, undefined, ifUnchanged(now));
-}
+const setDrive = (guest, spec, number, drive) =>
+  call('PATCH', ofGuest(guest.uuid), { cdroms: spec.cdroms.with(number, drive) }, undefined, ifUnchanged(guest));
 
-const insert = (guest, number) => operate({
+const insert = (guest, spec, number) => operate({
   title: t.insertCD, verb: t.insert,
   fields: html`<${ImageField} label=${t.cdImage} node=${guest.owner} name="image" required />`,
   command: ({ image }) => commandLine('vm cdrom', [guest.name, image || 'FILE'], { drive: number && number + 1 }),
-  work: drive => setDrive(guest, number, drive),
+  work: drive => setDrive(guest, spec, number, drive),
 });
 
-const Drive = ({ guest, drive, number, may }) => html`<div class="row drive">
+const Drive = ({ guest, spec, drive, number, may }) => html`<div class="row drive">
   <span class="grow" title=${drive.image}>${drive.image?.split('/').pop() ?? t.emptyDrive}</span>
   ${may('administer') && html`
-    <button class="small" onClick=${() => insert(guest, number)}>${t.insert}</button>
-    ${drive.image && html`<button class="small" onClick=${() => run({ title: t.ejectCD }, () => setDrive(guest, number, {}))}>${t.eject}</button>`}`}
+    <button class="small" onClick=${() => insert(guest, spec, number)}>${t.insert}</button>
+    ${drive.image && html`<button class="small" onClick=${() => run({ title: t.ejectCD }, () => setDrive(guest, spec, number, {}))}>${t.eject}</button>`}`}
 </div>`;
 
-export function Facts({ guest, spec, may }) {
+export function Facts({ guest, spec, may, isOutdated }) {
   const cover = coverOf(guest), level = t.levels[guest.protection.level];
   return html`<div class="stack">
     <section class="card stack">
@@ -71,9 +67,9 @@ export function Facts({ guest, spec, may }) {
         [t.home, guest.home],
       ]} />
     </section>
-    ${spec?.cdroms?.length > 0 && html`<section class="card stack">
+    ${spec?.cdroms?.length > 0 && html`<section class="card stack" aria-busy=${isOutdated}>
       <h2>${t.cd}</h2>
-      ${spec.cdroms.map((drive, number) => html`<${Drive} ...${{ guest, drive, number, may }} />`)}
+      ${spec.cdroms.map((drive, number) => html`<${Drive} ...${{ guest, spec, drive, number, may }} />`)}
     </section>`}
   </div>`;
 }

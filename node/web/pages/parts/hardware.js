@@ -25,7 +25,7 @@ const addDisk = (guest, pools) => operate({
   command: values => commandLine('vm disk add', [guest.name, optionList(values) || 'SIZE'], { pending: true }),
   work: (values, tell, signal, force) => {
     if (!values.size && !values.image) throw Object.assign(new Error(t.needsSize), { field: 'size' });
-    return orAtNextStart('POST', guest.uuid, withoutEmpty(values), { list: 'disks', force });
+    return orAtNextStart('POST', guest, withoutEmpty(values), { list: 'disks', force });
   },
 });
 
@@ -56,10 +56,7 @@ const addDrive = guest => operate({
   title: t.addDrive, verb: t.add,
   fields: html`<${ImageField} label=${t.cdImage} name="image" node=${guest.owner} required />`,
   command: ({ image }) => commandLine('vm set', [guest.name], { cdrom: image || 'FILE', pending: true }),
-  work: drive => patchList(guest.uuid, 'cdroms', drives => {
-    if (drives.length > 0) throw new Error(t.hasDrive); // the command would replace it
-    return [drive];
-  }),
+  work: drive => orAtNextStart('PATCH', guest, { cdroms: [drive] }),
 });
 
 const detachStored = (guest, { name }) => operate({
@@ -68,9 +65,10 @@ const detachStored = (guest, { name }) => operate({
   work: () => call('DELETE', ofGuest(guest.uuid, 'disks', name), undefined, undefined, ifUnchanged(guest)),
 });
 
-export function Disks({ guest, spec }) {
+export function Disks({ guest, spec, nextSpec }) {
   const pools = choices(useList('/v1/pools', 60000).value?.map(pool => pool.name) ?? []);
-  return html`<${Card} title=${t.disks} actions=${[[t.addDisk, () => addDisk(guest, pools)], !spec.cdroms?.length && [t.addDrive, () => addDrive(guest)]]}>
+  const hasDrive = [spec, nextSpec].some(one => one.cdroms?.length);
+  return html`<${Card} title=${t.disks} actions=${[[t.addDisk, () => addDisk(guest, pools)], !hasDrive && [t.addDrive, () => addDrive(guest)]]}>
     ${spec.disks?.filter(disk => !['firmware', 'tpm'].includes(disk.bus)).map(disk => {
       const file = guest.disks?.find(one => one.name === disk.name) ?? {};
       return html`<${Item} name=${disk.name} details=${[
@@ -100,46 +98,37 @@ function nicFields(nic, bridges = []) {
   ${Object.entries(network.permissions).map(([name, label]) => html`<${Check} ...${{ name, label }} defaultChecked=${Boolean(form[name])} />`)}`;
 }
 
-const addNIC = (spec, bridges = []) => operate({
+const addNIC = (guest, bridges = []) => operate({
   title: t.addNIC, verb: t.add, forcible: true, fields: nicFields(bridges.length > 0 ? { bridge: onlyOne(bridges) } : { type: 'user' }, bridges),
-  command: values => commandLine('vm nic add', [spec.name, optionText(changedOptions({}, values)) || 'NIC'], { pending: true }),
+  command: values => commandLine('vm nic add', [guest.name, optionText(changedOptions({}, values)) || 'NIC'], { pending: true }),
   work: (values, tell, signal, force) => {
     if (values.kind !== 'user' && !values.attachment) throw Object.assign(new Error(network.needsName), { field: 'attachment' });
-    return orAtNextStart('POST', spec.uuid, changedOptions({}, values), { list: 'nics', force });
+    return orAtNextStart('POST', guest, changedOptions({}, values), { list: 'nics', force });
   },
 });
 
-// patchList edits the current list, because PATCH replaces all of it.
-async function patchList(uuid, key, change) {
-  const guest = await call('GET', ofGuest(uuid)), { next = guest.spec } = guest.pending ? await call('POST', ofGuest(uuid, 'preview'), {}) : {};
-  return orAtNextStart('PATCH', uuid, { [key]: change(next[key] ?? []) }, { routing: ifUnchanged(guest) });
-}
-
-const editNIC = (spec, nic) => operate({
-  title: t.changeNamed(network.partOf(nic.mac, spec.name)), fields: nicFields(nic),
-  command: values => commandLine('vm nic set', [spec.name, nic.mac, optionText(changedOptions(nic, values)) || 'OPTIONS'], { pending: true }),
-  work: values => patchList(spec.uuid, 'nics', nics => {
-    if (!nics.some(one => one.mac === nic.mac)) throw new Error(t.changedMeanwhile(spec.name));
-    return nics.map(one => one.mac === nic.mac ? withOptions(one, changedOptions(nic, values)) : one);
-  }),
+const editNIC = (guest, nextSpec, nic) => operate({
+  title: t.changeNamed(network.partOf(nic.mac, guest.name)), fields: nicFields(nic),
+  command: values => commandLine('vm nic set', [guest.name, nic.mac, optionText(changedOptions(nic, values)) || 'OPTIONS'], { pending: true }),
+  work: values => orAtNextStart('PATCH', guest, { nics: nextSpec.nics.map(one => one === nic ? withOptions(nic, changedOptions(nic, values)) : one) }),
 });
 
-const removeNIC = (spec, { mac }) => operate({
-  title: t.removeNamed(network.partOf(mac, spec.name)), verb: t.remove, danger: true,
-  command: () => commandLine('vm nic rm', [spec.name, mac]),
-  work: () => call('DELETE', ofGuest(spec.uuid, 'nics', mac)),
+const removeNIC = (guest, { mac }) => operate({
+  title: t.removeNamed(network.partOf(mac, guest.name)), verb: t.remove, danger: true,
+  command: () => commandLine('vm nic rm', [guest.name, mac]),
+  work: () => call('DELETE', ofGuest(guest.uuid, 'nics', mac), undefined, undefined, ifUnchanged(guest)),
 });
 
 export function NICs({ guest, spec, nextSpec }) {
   const { value: bridges, error } = useList(guest.state !== 'unknown' && '/v1/node/bridges', 0, guest.owner);
-  const nextOf = nic => nextSpec.nics?.find(one => one.mac === nic.mac) ?? nic;
+  const nextOf = nic => nextSpec.nics?.find(one => one.mac === nic.mac);
   const added = nextSpec.nics?.filter(nic => !spec.nics?.some(one => one.mac === nic.mac)) ?? [];
-  return html`<${Card} title=${t.nics} error=${error} actions=${[[t.addNIC, () => addNIC(spec, bridges)]]}>
+  return html`<${Card} title=${t.nics} error=${error} actions=${[[t.addNIC, () => addNIC(guest, bridges)]]}>
     ${[...spec.nics ?? [], ...added].map(nic => html`<${Item} name=${nic.network ?? nic.bridge ?? nic.tap ?? t.networks.user}
       details=${[[nic.mac, nic.model ?? 'virtio', nic.vlan && `${t.vlan} ${nic.vlan}`,
         formOf(nic).trunk && `${network.trunk}: ${nic.trunk}`], Object.keys(network.permissions).map(key => nic[key] && network.permissions[key])]}
-      actions=${[!nic.tap && [t.change, () => editNIC(spec, nextOf(nic))],
-        [t.remove, () => mustStop(guest, nic) && !added.includes(nic) ? explainStop(guest) : removeNIC(spec, nic)]]}>
+      actions=${[!nic.tap && nextOf(nic) && [t.change, () => editNIC(guest, nextSpec, nextOf(nic))],
+        [t.remove, () => mustStop(guest, nic) && !added.includes(nic) ? explainStop(guest) : removeNIC(guest, nic)]]}>
       ${added.includes(nic) && html`<${Badge} tone="warn">${t.pending}<//>`}
     <//>`)}
   <//>`;
@@ -147,7 +136,6 @@ export function NICs({ guest, spec, nextSpec }) {
 
 const directions = { allow_in: network.allowIn, allow_out: network.allowOut };
 
-// changedRules omits a direction that the user has not edited, so that the form does not undo another person's edit.
 const changedRules = (spec, values) => Object.keys(directions).map(key => [key, rulesOf(values[key])])
   .filter(([key, rules]) => rules.join(' ') !== (spec[key] ?? []).join(' '));
 
@@ -164,33 +152,34 @@ export const Firewall = ({ guest, spec }) => html`<${Card} title=${network.firew
   <${List} rows=${Object.entries(directions).map(([key, label]) => [label, spec[key]?.join(' · ') ?? network.everything])} />
 <//>`;
 
-const attach = (spec, names, device) => operate({
+const attach = (guest, { devices = [] }, names, device) => operate({
   title: device ? t.changeNamed(device.name) : t.attachDevice,
   fields: html`<${Field} label=${t.device} name="name" options=${choices(names)} />
     <${Check} label=${t.isRequired} name="required" defaultChecked=${device?.required} />`,
-  command: ({ name, required }) => commandLine('vm set', [spec.name], { device: required ? `${name},required` : name, pending: true }),
-  work: ({ name, required }) => patchList(spec.uuid, 'devices', list => {
+  command: ({ name, required }) => commandLine('vm set', [guest.name], { device: required ? `${name},required` : name, pending: true }),
+  work: ({ name, required }) => {
     const entry = { name, required: Boolean(required) };
-    return device ? list.map(one => one.name === name ? entry : one) : [...list, entry];
-  }),
+    const index = devices.findIndex(one => one.name === name);
+    return orAtNextStart('PATCH', guest, { devices: index < 0 ? [...devices, entry] : devices.with(index, entry) });
+  },
 });
 
 // An empty port keeps the later serial devices on their COM ports.
-const withoutDevice = name => list => list.flatMap((one, i) => one.name !== name ? one
+const withoutDevice = (list, name) => list.flatMap((one, i) => one.name !== name ? one
   : one.type === 'serial' && list.slice(i + 1).some(later => later.type === 'serial') ? { type: 'serial' } : []);
 
-const detach = (spec, { name }) => operate({
-  title: t.removeNamed(network.partOf(name, spec.name)), verb: t.remove, danger: true,
-  command: () => commandLine('vm set', [spec.name], { 'remove-device': name, pending: true }),
-  work: () => patchList(spec.uuid, 'devices', withoutDevice(name)),
+const detach = (guest, { devices = [] }, { name }) => operate({
+  title: t.removeNamed(network.partOf(name, guest.name)), verb: t.remove, danger: true,
+  command: () => commandLine('vm set', [guest.name], { 'remove-device': name, pending: true }),
+  work: () => orAtNextStart('PATCH', guest, { devices: withoutDevice(devices, name) }),
 });
 
-export function Devices({ guest, spec }) {
+export function Devices({ guest, nextSpec }) {
   const free = useList('/v1/devices').value?.filter(device => !device.vm).map(device => device.name) ?? [];
-  return html`<${Card} title=${t.devices} actions=${[free.length > 0 && [t.attachDevice, () => attach(spec, free)]]}>
+  return html`<${Card} title=${t.devices} actions=${[free.length > 0 && [t.attachDevice, () => attach(guest, nextSpec, free)]]}>
     ${!guest.devices && html`<p class="quiet">${free.length ? t.none : t.noFreeDevice}</p>`}
     ${guest.devices?.map(device => html`<${Item} name=${device.name} details=${[[device.type, device.required && t.required], device.problem]}
-      actions=${[[t.change, () => attach(spec, [device.name], device)], [t.remove, () => detach(spec, device)]]}>
+      actions=${[[t.change, () => attach(guest, nextSpec, [device.name], device)], [t.remove, () => detach(guest, nextSpec, device)]]}>
       ${(device.attached || device.problem) && html`<${Badge} tone=${device.attached ? 'good' : 'warn'}>${device.attached ? t.attached : t.missing}<//>`}
     <//>`)}
   <//>`;

@@ -1,6 +1,6 @@
 // A guest that runs while its disks stream from a backup or a recovery point.
 import { html } from '../lib/ui.js';
-import { ofGuest } from '../lib/api.js';
+import { ifSame, ofGuest } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
 import { percent } from '../lib/format.js';
 import { Bar, Check } from './bits.js';
@@ -16,7 +16,7 @@ const finish = guest => operate({
   verb: instant.finish,
   fields: html`<${Check} label=${instant.acceptLoss} name="loss" data-flag="accept-loss" />`,
   command: ({ loss }) => commandLine('backup finish', [guest.name], { 'accept-loss': Boolean(loss) }),
-  work: ({ loss }, tell) => detached(ofGuest(guest.uuid, 'finish-restore'), { accept_loss: Boolean(loss) }, tell),
+  work: ({ loss }, tell) => detached(ofGuest(guest.uuid, 'finish-restore'), { accept_loss: Boolean(loss) }, tell, ifSame(guest)),
 });
 
 /** @param {{ guest: Guest, may: May }} props */

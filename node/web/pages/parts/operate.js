@@ -11,29 +11,21 @@ import { t } from '../words.js';
 
 export const currentGuests = async () => (await call('GET', '/v1/status')).vms;
 
-// expectUnchanged refuses a form whose words no longer fit its guest, and returns that guest as it is now.
-export async function expectUnchanged(guest) {
-  const now = (await currentGuests()).find(one => one.uuid === guest.uuid);
-  if (now?.name !== guest.name || now.run !== guest.run) throw new Error(t.changedMeanwhile(guest.name));
-  return now;
-}
-
 // explainRefusal gives the agent's reason for refusing an action.
 export const explainRefusal = (guest, action, label) => ask({ title: t.notPossible(label, guest.name), text: sentence(guest.refusals[action]) });
 
 // operate opens a form, and runs work(values, tell, signal, force) as a job. The form stays open until the job reports
 // progress or succeeds, and a job that fails later leads back to it, so that a refusal costs the user no input.
-// With guest, nothing is done if that has been renamed, removed, started or stopped since the form was opened.
 /**
  * @import { Tell, Values } from '../lib/types.js'
  * @param {{
- *   title: string, text?: string | ((values: Values) => string), verb?: string, fields?: unknown, danger?: boolean, forcible?: boolean, guest?: object,
+ *   title: string, text?: string | ((values: Values) => string), verb?: string, fields?: unknown, danger?: boolean, forcible?: boolean,
  *   cancellable?: boolean, job?: object, earlier?: { values: Values, error: unknown },
  *   command: (values: Values) => string, work: (values: Values, tell: Tell, signal: AbortSignal, force: boolean) => Promise<unknown>,
  * }} form
  */
 export function operate(form) {
-  const { title, command, work, guest, forcible, cancellable } = form;
+  const { title, command, work, forcible, cancellable } = form;
   const split = typed => {
     const { force, ...others } = typed;
     return forcible ? [others, Boolean(force)] : [typed, false];
@@ -43,7 +35,6 @@ export function operate(form) {
     let accepted = false;
     const report = news => { accepted = true; accept(); tell(news); };
     try {
-      if (guest) await expectUnchanged(guest);
       const result = await work(values, Object.assign(report, { allowCancel: tell.allowCancel }), signal, force);
       accept();
       return result;

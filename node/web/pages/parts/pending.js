@@ -1,6 +1,6 @@
 // The changes that wait for a guest's next start.
 import { html } from '../lib/ui.js';
-import { call, ifUnchanged, ofGuest } from '../lib/api.js';
+import { call, ifSame, ifUnchanged, ofGuest } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
 import { pendingRows } from '../lib/pending.js';
 import { List } from './bits.js';
@@ -14,11 +14,11 @@ export const discard = guest => operate({
 });
 
 // orAtNextStart makes a change now if the guest can take it, and otherwise stores it. list is disks or nics, to add to those.
-/** @type {(method: string, uuid: string, body: object, options?: { list?: string, force?: boolean, routing?: object }) => Promise<object>} */
-export async function orAtNextStart(method, uuid, body, { list, force = false, routing } = {}) {
-  const before = await call('GET', ofGuest(uuid));
-  const changed = await call(method, `${ofGuest(uuid, 'pending', ...list ? [list] : [])}?force=${force}`, body, undefined, routing);
-  const isNew = ({ field, to }) => !before.pending?.some(earlier => earlier.field === field && earlier.to === to);
+/** @type {(method: string, guest: object, body: object, options?: { list?: string, force?: boolean }) => Promise<object>} */
+export async function orAtNextStart(method, guest, body, { list, force = false } = {}) {
+  const routing = list ? ifSame(guest) : ifUnchanged(guest); // an addition replaces nothing
+  const changed = await call(method, `${ofGuest(guest.uuid, 'pending', ...list ? [list] : [])}?force=${force}`, body, undefined, routing);
+  const isNew = ({ field, to }) => !guest.pending?.some(earlier => earlier.field === field && earlier.to === to);
   return { warnings: changed.warnings, text: changed.pending?.some(isNew) && t.savedAsPending };
 }
 

@@ -1,6 +1,6 @@
 // The buttons that start, stop, migrate and remove a guest.
 import { html } from '../lib/ui.js';
-import { call, ofGuest } from '../lib/api.js';
+import { call, ifSame, ofGuest } from '../lib/api.js';
 import { commandLine, withoutEmpty } from '../lib/command.js';
 import { seconds, sentence } from '../lib/format.js';
 import { carryOut, jobs, namedCall, run } from '../lib/jobs.js';
@@ -16,18 +16,18 @@ import { t } from '../words.js';
 
 export function act(guest, verb) {
   const title = t.acts[verb](guest.name), text = warningOf(verb, [guest]);
-  const send = () => call('POST', ofGuest(guest.uuid, verb));
+  const send = routing => call('POST', ofGuest(guest.uuid, verb), undefined, undefined, { ...routing, ...ifSame(guest) });
   const key = `${verb} ${guest.uuid}`;
   if (jobs.get().some(job => job.key === key && !job.over)) return undefined; // a double click
-  if (!text) return run({ title, key }, send);
+  if (!text) return run({ title, key }, () => send());
   const isGentle = ['stop', 'reboot'].includes(verb);
   return operate({
-    title, text, guest, verb: t.verbs[verb], danger: !isGentle && verb !== 'start',
+    title, text, verb: t.verbs[verb], danger: !isGentle && verb !== 'start',
     command: () => commandLine(`vm ${verb}`, [guest.name]),
     work: (_, tell) => {
       if (!isGentle) return send();
       tell({ detached: true }); // the guest may take minutes
-      return namedCall(tell.allowCancel(), undefined, routing => call('POST', ofGuest(guest.uuid, verb), undefined, undefined, routing));
+      return namedCall(tell.allowCancel(), undefined, send);
     },
   });
 }
@@ -44,25 +44,25 @@ function migrate(guest, peer, destinations) {
   const optionsOf = values => withoutEmpty({ to: peer || values.to });
   operate({
     title: peer ? t.moveGuest(guest.name, peer) : t.moveAnywhere(guest.name), text: t.moveText, verb: t.move,
-    guest, forcible: true, cancellable: true, job: { moves: guest.uuid, progress: 0 },
+    forcible: true, cancellable: true, job: { moves: guest.uuid, progress: 0 },
     fields: !peer && html`<${Field} label=${t.destination} hint=${t.destinationHint} name="to" options=${options} />`,
     command: values => commandLine('migrate', [guest.name], optionsOf(values)),
     work: async (values, tell, signal, force) => {
       const last = await carryOut(ofGuest(guest.uuid, 'migrate'), { ...optionsOf(values), force }, signal, move => tell({
         detached: true, progress: partOf(move), warnings: move.warnings,
         text: (t.phases[move.phase] ?? move.phase) + (move.remaining_seconds ? t.left(seconds(move.remaining_seconds)) : ''),
-      }));
+      }), ifSame(guest));
       return migrationOutcome(last);
     },
   });
 }
 
 const remove = guest => operate({
-  title: t.removeNamed(guest.name), text: t.removeGuestText, verb: t.remove, danger: true, guest,
+  title: t.removeNamed(guest.name), text: t.removeGuestText, verb: t.remove, danger: true,
   fields: html`<${Field} label=${t.typeName} name="name" pattern=${guest.name.replaceAll('.', '\\.')} required />`,
   command: () => commandLine('vm rm', [guest.name]),
   work: async () => {
-    const removal = await call('DELETE', ofGuest(guest.uuid));
+    const removal = await call('DELETE', ofGuest(guest.uuid), undefined, undefined, ifSame(guest));
     go();
     return removalOutcome(removal);
   },

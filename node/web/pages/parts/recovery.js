@@ -39,9 +39,10 @@ const Fit = ({ renames }) => html`<details>
 /**
  * @param {{ path: string, body: object }} request
  * @param {Tell} tell
+ * @param {object} [routing]
  * @returns {Promise<{ started?: Started[], warnings?: string[] }>}
  */
-const send = ({ path, body }, tell) => detached(path, body, tell);
+const send = ({ path, body }, tell, routing) => detached(path, body, tell, routing);
 
 /**
  * @param {Copy[]} copies
@@ -99,5 +100,5 @@ export const move = copy => operate({
     <${Field} label=${t.stopTimeout} hint=${sites.timeoutHint} name="timeout" type="number" min="1" />
     ${!copy.here && html`<${Fit} renames />`}`,
   command: values => recoveryCommand('move', [copy], values),
-  work: (values, tell) => send(recoveryRequest('move', [copy], values), tell),
+  work: (values, tell) => send(recoveryRequest('move', [copy], values), tell, copy.here ? { ifGuest: { name: copy.vm } } : undefined),
 });

@@ -24,6 +24,7 @@ export function refusalIn(form, refusal, defaults) {
     name: input.name,
     label: input.labels?.[0]?.textContent ?? input.name,
     flag: input.dataset.flag ?? input.name,
+    key: input.dataset.key,
     isCheck: input.type === 'checkbox',
     isChanged: String(values.get(input.name) ?? '') !== String(defaults[input.name] ?? ''),
   }));

@@ -1,6 +1,6 @@
 // A guest's settings, each group with its form.
 import { html } from '../lib/ui.js';
-import { call, ofGuest } from '../lib/api.js';
+import { call, ifSame, ifUnchanged, ofGuest } from '../lib/api.js';
 import { commandLine, quoted, wordsOf } from '../lib/command.js';
 import { Check, Field, List } from './bits.js';
 import { BootOrder } from './boot.js';
@@ -45,7 +45,6 @@ const groups = hosts => ({
 
 const valueOf = (spec, { path }) => path.split('.').reduce((part, key) => part?.[key], spec);
 
-// changedSettings lists only what the user has changed, so that a form does not undo another person's edit.
 function changedSettings(spec, settings, values) {
   return settings.flatMap(setting => {
     const before = valueOf(spec, setting), typed = values[setting.flag]?.trim() ?? '';
@@ -68,32 +67,15 @@ function patchOf(changed) {
 
 const inputOf = spec => setting => setting.check
   ? html`<${Check} label=${setting.label} name=${setting.flag} defaultChecked=${valueOf(spec, setting) ?? setting.unset} />`
-  : html`<${Field} label=${setting.label} name=${setting.flag} defaultValue=${valueOf(spec, setting) ?? ''}
+  : html`<${Field} label=${setting.label} name=${setting.flag} data-key=${setting.path} defaultValue=${valueOf(spec, setting) ?? ''}
     required=${setting.unset === undefined} ...${setting.input} />`;
 
-// settingAtFault finds the setting that the agent refuses on its own, because a bad spec's error names none.
-async function settingAtFault(spec, changed) {
-  for (const change of changed) {
-    const isValid = await call('POST', ofGuest(spec.uuid, 'preview'), patchOf([change])).then(() => true, () => false);
-    if (!isValid) return change[0].flag;
-  }
-  return undefined;
-}
-
-export const edit = (spec, title, settings) => operate({
+export const edit = (guest, spec, title, settings) => operate({
   title: t.settingsOf(title, spec.name), forcible: true,
   text: ({ protection }) => protection === 'none' && spec.protection.level !== 'none' && summary.dropsReplica,
   fields: html`<div class="fields">${settings.map(inputOf(spec))}</div>`,
   command: values => [commandLine('vm set', [spec.name]), ...changedSettings(spec, settings, values).map(flagText), '--pending'].join(' '),
-  work: async (values, tell, signal, force) => {
-    const changed = changedSettings(spec, settings, values);
-    try {
-      return await orAtNextStart('PATCH', spec.uuid, patchOf(changed), { force });
-    } catch (error) {
-      if (error.code === 'usage') error.field ??= await settingAtFault(spec, changed);
-      throw error;
-    }
-  },
+  work: (values, tell, signal, force) => orAtNextStart('PATCH', guest, patchOf(changedSettings(spec, settings, values)), { force }),
 });
 
 const labelLines = labels => Object.entries(labels ?? {}).map(label => label.join('='));
@@ -104,7 +86,7 @@ function changedLabels(spec, text = '') {
   return Object.fromEntries([...before.keys(), ...typed.keys()].filter(key => before.get(key) !== typed.get(key)).map(key => [key, typed.get(key) ?? '']));
 }
 
-function describe(spec) {
+function describe(guest, spec) {
   const settings = [
     { flag: 'description', path: 'description', label: t.description, unset: '', input: { lines: 3 } },
     { flag: 'template', path: 'template', label: t.isTemplate, check: true },
@@ -118,16 +100,17 @@ function describe(spec) {
       ...changedSettings(spec, settings, values).map(flagText)].join(' '),
     work: values => {
       if (values.labels.split('\n').some(line => line.trim() && !line.includes('='))) throw Object.assign(new Error(t.labelsHint), { field: 'labels' });
-      return call('PATCH', ofGuest(spec.uuid), { labels: changedLabels(spec, values.labels), ...patchOf(changedSettings(spec, settings, values)) });
+      const patch = { labels: changedLabels(spec, values.labels), ...patchOf(changedSettings(spec, settings, values)) };
+      return call('PATCH', ofGuest(spec.uuid), patch, undefined, ifUnchanged(guest));
     },
   });
 }
 
-const rename = spec => operate({
-  title: t.renameNamed(spec.name), verb: t.rename,
-  fields: html`<${Field} label=${t.name} name="name" defaultValue=${spec.name} required />`,
-  command: ({ name }) => commandLine('vm rename', [spec.name, name]),
-  work: async ({ name }) => name === spec.name ? undefined : call('POST', ofGuest(spec.uuid, 'rename'), { name }),
+const rename = guest => operate({
+  title: t.renameNamed(guest.name), verb: t.rename,
+  fields: html`<${Field} label=${t.name} name="name" defaultValue=${guest.name} required />`,
+  command: ({ name }) => commandLine('vm rename', [guest.name, name]),
+  work: async ({ name }) => name === guest.name ? undefined : call('POST', ofGuest(guest.uuid, 'rename'), { name }, undefined, ifSame(guest)),
 });
 
 export function clone(guest) {
@@ -138,7 +121,7 @@ export function clone(guest) {
       <${Field} label=${t.ipAddress} hint=${t.ipHint} name="ip" /><${Field} label=${t.gateway} hint=${t.cloneGatewayHint} name="gateway" />
       <${Check} label=${t.startAtOnce} name="start" />`,
     command: values => commandLine('vm clone', [guest.name, values.name || 'NEW'], options(values)),
-    work: (values, tell, _, force) => detached(ofGuest(guest.uuid, 'clone'), { name: values.name, ...options(values), force }, tell),
+    work: (values, tell, _, force) => detached(ofGuest(guest.uuid, 'clone'), { name: values.name, ...options(values), force }, tell, ifSame(guest)),
   });
 }
 
@@ -148,16 +131,16 @@ export function Settings({ guest, spec, nextSpec, pair }) {
     const value = valueOf(spec, setting);
     return [setting.label, setting.check ? value && t.yes : setting.input?.options?.[value] ?? value];
   };
-  const group = ([title, settings]) => html`<${Card} title=${title} actions=${[[t.change, () => edit(nextSpec, title, settings)]]}>
+  const group = ([title, settings]) => html`<${Card} title=${title} actions=${[[t.change, () => edit(guest, nextSpec, title, settings)]]}>
     ${settings.some(setting => valueOf(spec, setting)) ? html`<${List} rows=${settings.map(shown)} />` : html`<p class="quiet">${t.none}</p>`}
   <//>`;
   const [machine, ...others] = Object.entries(groups(pair.hosts)).map(group);
   return html`
-    <${Card} title=${t.general} actions=${[[t.rename, () => rename(spec)], [t.change, () => describe(spec)]]}>
+    <${Card} title=${t.general} actions=${[[t.rename, () => rename(guest)], [t.change, () => describe(guest, spec)]]}>
       <${List} rows=${[
         [t.name, spec.name], [t.description, spec.description], [t.labels, labelLines(spec.labels).join(', ')], [t.template, spec.template && t.yes],
       ]} />
     <//>
-    ${machine}<${Disks} ...${{ guest, spec }} /><${BootOrder} ...${{ spec, nextSpec }} /><${NICs} ...${{ guest, spec, nextSpec }} />
-    <${Firewall} ...${{ guest, spec }} /><${Devices} ...${{ guest, spec }} />${others}`;
+    ${machine}<${Disks} ...${{ guest, spec, nextSpec }} /><${BootOrder} ...${{ guest, spec, nextSpec }} /><${NICs} ...${{ guest, spec, nextSpec }} />
+    <${Firewall} ...${{ guest, spec }} /><${Devices} ...${{ guest, nextSpec }} />${others}`;
 }

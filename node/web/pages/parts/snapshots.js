@@ -1,6 +1,6 @@
 // A guest's snapshots as a tree, each below its parent, and those of removed guests.
 import { html } from '../lib/ui.js';
-import { call, ofGuest } from '../lib/api.js';
+import { call, ifSame, ofGuest } from '../lib/api.js';
 import { commandLine } from '../lib/command.js';
 import { bytes, moment } from '../lib/format.js';
 import { snapshotTrees } from '../lib/identity.js';
@@ -28,11 +28,11 @@ const take = guest => guest.refusals?.capture ? explainRefusal(guest, 'capture',
     <${Check} label=${t.withMemory} name="memory" defaultChecked />`,
   command: ({ name, description, memory }) => commandLine('snapshot create', [guest.name, name].filter(Boolean), { description, 'no-memory': !memory }),
   work: async ({ name, description, memory }, tell) =>
-    snapshotOutcome(await detached(ofGuest(guest.uuid, 'snapshots'), { name, description, no_memory: !memory }, tell)),
+    snapshotOutcome(await detached(ofGuest(guest.uuid, 'snapshots'), { name, description, no_memory: !memory }, tell, ifSame(guest))),
 });
 
 const restore = (guest, snapshot, args) => operate({
-  title: t.restoreNamed(snapshot.name), verb: t.restore, danger: true, guest, forcible: true,
+  title: t.restoreNamed(snapshot.name), verb: t.restore, danger: true, forcible: true,
   text: `${t.restoreText(moment(snapshot.time))} ${stored.revertsHardware} ${restoreEffect(guest, snapshot.memory)}`,
   fields: html`<${Check} label=${t.keepCurrent} name="keep" defaultChecked />
     ${snapshot.memory && html`<${Check} label=${t.bootInstead} hint=${restoreEffect(guest, false)} name="boot" data-flag="no-memory" />`}
@@ -41,7 +41,7 @@ const restore = (guest, snapshot, args) => operate({
     commandLine('snapshot restore', args, { 'discard-current': !keep, 'no-memory': Boolean(boot), 'accept-loss': Boolean(loss) }),
   work: async ({ keep, boot, 'accept-loss': loss }, tell, _, force) => {
     const options = { discard_current: !keep, no_memory: Boolean(boot), accept_loss: Boolean(loss), force };
-    const last = await detached(ofSnapshot(snapshot, 'restore'), options, tell);
+    const last = await detached(ofSnapshot(snapshot, 'restore'), options, tell, ifSame(guest));
     const guests = await currentGuests().catch(() => []); // the restore has succeeded nevertheless
     return restoreOutcome(last, guests.find(one => one.uuid === guest.uuid));
   },

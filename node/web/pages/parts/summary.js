@@ -39,7 +39,7 @@ export function Summary({ guest, pair, may }) {
   return html`
     <${Figures} guest=${guest} />
     <${InstantRestore} ...${{ guest, may }} />
-    <${Drill} ...${{ guest, may }} />
+    <${Drill} ...${{ guest, pair, may }} />
     <${Diverged} ...${{ guest, may }} />
     <${Copies} copies=${guest.dr && [guest.dr]} />
     ${events.length > 0 && html`<section class="card"><h2>${summary.latestEvents}</h2><${Events} events=${events.slice(-5)} /></section>`}`;

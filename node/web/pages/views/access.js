@@ -57,9 +57,9 @@ const removeFactor = ({ name, revision }) => operate({
 });
 
 // A call through the API could end with the admin's own session, before the recovery codes have arrived.
-async function addFactor({ name }, who) {
+async function addFactor({ name, revision }, who) {
   const isOwn = name === who.name && (await call('GET', '/session/totp')).local;
-  return isOwn ? enrolSelf(name, false) : enrolOther(name);
+  return isOwn ? enrolSelf(name, false) : enrolOther(name, revision);
 }
 
 const endOf = ({ expires }) => !expires ? t.neverEnds : Date.parse(expires) < Date.now() ? t.ended(moment(expires)) : t.ends(moment(expires));

@@ -1,6 +1,6 @@
 // The form for a new guest, next to the equivalent command.
 import { html, shared, useEffect, useState } from '../lib/ui.js';
-import { call, ofGuest } from '../lib/api.js';
+import { call, ifSame, ofGuest } from '../lib/api.js';
 import { run } from '../lib/jobs.js';
 import { onlyOne } from '../lib/nics.js';
 import { acceptsGuests } from '../lib/pair.js';
@@ -23,18 +23,6 @@ const draft = shared(blank);
 const preview = (form, node, signal) =>
   call('POST', ofGuest(crypto.randomUUID(), 'preview'), wishOf({ ...form, name: form.name || 'new' }).spec, signal, { node });
 
-const suspects = ['name', 'memory', 'cpus', 'size', 'image', 'cdrom', 'ip', 'gateway', 'dns', 'user', 'key', 'password', 'initrd', 'kernel'];
-
-// fieldAtFault finds the field without which the agent accepts the spec, because a bad spec's error names none.
-async function fieldAtFault(form, node) {
-  const isValid = tried => preview(tried, node).then(() => true, () => false);
-  if (await isValid(form)) return undefined;
-  for (const name of suspects.filter(one => form[one])) {
-    if (await isValid({ ...form, [name]: '' })) return name;
-  }
-  return undefined;
-}
-
 // create returns the error that prevented the guest's creation, if any, for display in the form. Once that is gone, the job shows it.
 export async function create(typed, isOpen) {
   const form = { ...typed };
@@ -48,7 +36,6 @@ export async function create(typed, isOpen) {
       made = await call('POST', `/v1/vms?force=${Boolean(form.force)}`, wishOf(form).spec, signal, { node });
     } catch (error) {
       refusal = signal.aborted ? new Error(t.cancelled) : error;
-      if (refusal.code === 'usage') refusal.field ??= await fieldAtFault(form, node);
       if (!isOpen()) throw refusal;
       tell({ hidden: true });
       return undefined;
@@ -56,7 +43,7 @@ export async function create(typed, isOpen) {
     draft.set(blank);
     go('guests', made.name);
     tell({ warnings: made.warnings });
-    return form.start ? call('POST', ofGuest(made.uuid, 'start')) : undefined;
+    return form.start ? call('POST', ofGuest(made.uuid, 'start'), undefined, undefined, ifSame(made)) : undefined;
   });
   return refusal;
 }
@@ -106,7 +93,7 @@ export function Create({ pair, may }) {
           <${Field} label=${t.memory} hint=${t.sizeHint} placeholder=${usual?.memory} ...${bind('memory')} />
           <${ImageField} node=${node} label=${t.diskImage} hint=${t.imageHint(node)} ...${bind('image')} />
           <${Field} label=${t.diskSize} hint=${t.diskSizeHint} required=${Boolean(form.cdrom && !form.image)} ...${bind('size')} />
-          <${ImageField} node=${node} label=${t.cdImage} hint=${t.cdHint} ...${bind('cdrom')} />
+          <${ImageField} node=${node} label=${t.cdImage} hint=${t.cdHint} ...${bind('cdrom')} data-key="cdroms.image" />
           <${Field} label=${t.pool} options=${{ '': t.defaultPool, ...pools }} ...${bind('pool')} value=${form.pool} />
           <${Field} label=${t.display} hint=${t.displayHint} options=${{ '': t.automatic, ...t.displays }} ...${bind('display')} />
         </section>
@@ -134,7 +121,7 @@ export function Create({ pair, may }) {
           <summary>${t.more}</summary>
           <div class="fields">
             <${Field} label=${t.firstUser} hint=${t.firstUserHint} ...${bind('user')} />
-            <${Field} label=${t.sshKey} ...${bind('key')} />
+            <${Field} label=${t.sshKey} ...${bind('key')} data-key="cloud_init.ssh_keys" />
             <${Field} label=${t.password} type="password" autocomplete="new-password" ...${bind('password')} />
             <${Field} label=${t.kernel} hint=${t.fileOn(node)} ...${bind('kernel')} />
             <${Field} label=${t.initrd} ...${bind('initrd')} />

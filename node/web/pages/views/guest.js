@@ -73,14 +73,14 @@ function Missing({ name }) {
 
 export function Guest({ pair, may, name, tab }) {
   const brief = useGuest(pair.status.vms, name, tab);
-  const jobsDone = changes.use();
-  const { value: details, error } = usePoll(brief && (async signal => ({ ...await detailsOf(brief.uuid, may('administer'), signal), jobsDone })), 10000,
-    [jobsDone, brief?.uuid, brief?.hardware_revision, JSON.stringify(brief?.pending)]);
-  const isOutdated = !error && details?.jobsDone !== jobsDone; // the agent would refuse a form from before the user's own last change
+  const edition = `${changes.use()} ${brief?.revision}`;
+  const { value: details, error } = usePoll(brief && (async signal => ({ ...await detailsOf(brief.uuid, may('administer'), signal), edition })), 10000,
+    [edition, brief?.uuid, JSON.stringify(brief?.pending)]);
+  const isOutdated = !error && details?.edition !== edition; // the agent would refuse a form from before the last change
   const { spec, next: nextSpec, disks } = details?.uuid === brief?.uuid && details || {};
   if (!brief) return html`<${Missing} name=${name} />`;
   const guest = {
-    ...brief, hardware_revision: details?.hardware_revision, // that of the spec which the page shows
+    ...brief, revision: details?.revision, // that of the spec which the page shows
     disks: brief.disks?.map(disk => ({ ...disks?.find(one => one.path === disk.path), ...disk })), // a list has no sizes
   };
   const [previous, next] = neighboursOf(brief, pair.status.vms, listing.get());
@@ -114,6 +114,6 @@ export function Guest({ pair, may, name, tab }) {
         </nav>
         <${Boundary} key=${shown + guest.uuid}><${parts[shown]} ...${{ guest, spec, nextSpec, pair, may }} /><//>
       </div>
-      <${Facts} ...${{ guest, spec, may }} />
+      <${Facts} ...${{ guest, spec, may, isOutdated }} />
     </div>`}`;
 }

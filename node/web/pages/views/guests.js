@@ -1,6 +1,6 @@
 // The table of all guests, with actions on several at once.
 import { html, useState } from '../lib/ui.js';
-import { call, ofGuest } from '../lib/api.js';
+import { call, ifSame, ofGuest } from '../lib/api.js';
 import { commandLine, withoutEmpty } from '../lib/command.js';
 import { sentence } from '../lib/format.js';
 import { labelsOf, listed, listing, partnerOf } from '../lib/guests.js';
@@ -8,12 +8,13 @@ import { carryOut, run } from '../lib/jobs.js';
 import { useVitals } from '../lib/load.js';
 import { acceptsGuests, coverOf, isProtected, toneOf } from '../lib/pair.js';
 import { warningOf } from '../lib/power.js';
+import { hintOf } from '../lib/refusal.js';
 import { migrationOutcome, snapshotOutcome } from '../lib/results.js';
 import { to } from '../lib/route.js';
 import { backupText, loadText, unknown, uptimeText } from '../lib/vitals.js';
 import { Badge, Empty, Field } from '../parts/bits.js';
 import { ask } from '../parts/dialog.js';
-import { choices, expectUnchanged } from '../parts/operate.js';
+import { choices } from '../parts/operate.js';
 import { t } from '../words.js';
 import { summary } from '../words/guest.js';
 
@@ -21,7 +22,7 @@ const allows = verb => guest => guest.actions?.includes(verb);
 
 const power = verb => ({
   label: t.verbs[verb], textFor: guests => warningOf(verb, guests), danger: verb === 'kill', fits: allows(verb), atOnce: 4, command: `vm ${verb}`,
-  work: guest => call('POST', ofGuest(guest.uuid, verb)),
+  work: guest => call('POST', ofGuest(guest.uuid, verb), undefined, undefined, ifSame(guest)),
 });
 
 export const actionsFor = hosts => [
@@ -29,10 +30,10 @@ export const actionsFor = hosts => [
   { label: t.move, textFor: () => t.moveText, fits: allows('migrate'), atOnce: 1, command: 'migrate',
     fields: html`<${Field} label=${t.destination} name="to" options=${{ '': t.bestHost, ...choices(hosts) }} />`,
     work: async (guest, options, signal) => options.to === guest.owner ? { text: t.isThere(guest.owner) }
-      : migrationOutcome(await carryOut(ofGuest(guest.uuid, 'migrate'), withoutEmpty(options), signal, () => {})) },
+      : migrationOutcome(await carryOut(ofGuest(guest.uuid, 'migrate'), withoutEmpty(options), signal, () => {}, ifSame(guest))) },
   { label: t.takeSnapshot, fits: guest => !guest.refusals?.capture, atOnce: 1, command: 'snapshot create',
     work: async (guest, _, signal) => {
-      const last = await carryOut(ofGuest(guest.uuid, 'snapshots'), {}, signal, () => {});
+      const last = await carryOut(ofGuest(guest.uuid, 'snapshots'), {}, signal, () => {}, ifSame(guest));
       return { ...snapshotOutcome(last), warnings: last.warnings };
     } },
 ];
@@ -52,11 +53,11 @@ export async function applyTo(guests, { label, textFor, danger, fields, command,
     await Promise.all(Array.from({ length: atOnce }, async () => {
       for (let guest; !signal.aborted && (guest = queue.shift());) {
         try {
-          const { text, warnings } = await work(await expectUnchanged(guest), options, signal);
+          const { text, warnings } = await work(guest, options, signal);
           if (text) lines.push(`${guest.name}: ${text}`);
           tell({ warnings, lines });
         } catch (error) {
-          failures.push(`${guest.name}: ${sentence(error.message)} ${error.hint ?? ''}`);
+          failures.push(`${guest.name}: ${sentence(error.message)} ${hintOf(error)}`);
         }
         tell({ progress: ++done / guests.length, text: t.partOf(done, guests.length) });
       }

@@ -114,7 +114,7 @@ function Locations({ nodes, before }) {
       ${found?.filter(one => one.node === node).map(one => html`<option value=${one.location}>${one.description}</option>`)}</datalist>`);
 }
 
-function mapDevice(nodes, device) {
+export function mapDevice(nodes, device) {
   const before = node => device?.mappings.find(mapping => mapping.node === node)?.location ?? '';
   const on = values => nodes.map(node => [node, values[`on-${node}`] ?? '']).filter(([node, location]) => location || before(node));
   operate({
@@ -124,7 +124,10 @@ function mapDevice(nodes, device) {
     command: values => commandLine('device add', [values.name || 'NAME'], {
       on: on(values).map(([node, location]) => `${node}=${location || 'none'}`), force: Boolean(values.force),
     }),
-    work: values => call('POST', '/v1/devices', { name: values.name, on: Object.fromEntries(on(values)), force: Boolean(values.force), if_absent: !device }),
+    work: values => call('POST', '/v1/devices', {
+      name: values.name, on: Object.fromEntries(on(values)), force: Boolean(values.force), if_absent: !device,
+      if_unchanged: device && Object.fromEntries(device.mappings.map(({ node, location }) => [node, location])),
+    }),
   });
 }
 

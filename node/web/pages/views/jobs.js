@@ -21,7 +21,7 @@ const copiesOf = ({ name, owner, replica, filling, arriving }) =>
 
 export function RunningJobs({ pair: { status: { vms, dr } }, may }) {
   const { value, error } = useList('/v1/jobs', 1500), all = [...value ?? [], ...vms.flatMap(copiesOf)];
-  const titleOf = job => [vms.find(guest => guest.uuid === job.vm)?.name ?? dr?.find(copy => copy.uuid === job.vm)?.vm ?? job.vm, job.operation]
+  const titleOf = job => [vms.find(guest => guest.uuid === job.vm)?.name ?? dr?.find(copy => copy.uuid === job.vm)?.vm ?? job.vm ?? job.account, job.operation]
     .filter(Boolean).join(': ');
   return html`<h1>${t.jobsPage}</h1>
     <${Card} title=${t.inProgress} error=${error} empty=${value && !all.length && t.noJobs}>

@@ -36,6 +36,8 @@ export const drill = {
   stay: 'Leave the guest on its new host',
   resumed: (/** @type {string} */ node, /** @type {string} */ time) => `It resumed on ${node} after ${time}.`,
   booted: (/** @type {string} */ node, /** @type {string} */ time) => `It began to boot on ${node} after ${time}.`,
+  last: (/** @type {string} */ time, /** @type {string} */ node, /** @type {string} */ outcome) => `Last drill: ${time}, to ${node}, ${outcome}.`,
+  none: (/** @type {number} */ days) => `No drill is on record for the last ${days} days.`,
   returned: (/** @type {string} */ node) => `It is back on ${node}.`,
 };
 
