@@ -23,9 +23,7 @@ func (u *user) loginLink(h *lab.Host) string {
 // that console coming back by itself after each power cut.
 func (u *user) testStandaloneHost() {
 	must(u.t, u.A.PowerOn(u.t.Context()))
-	u.setViewport(1440, 850, "light")
-	u.origin = u.A.Addr + ":7443"
-	u.navigate(u.loginLink(u.A))
+	u.openConsoleOf(u.A)
 	u.awaitElement(".verdict", "has no partner")
 	u.awaitElement(".alone .host", "serves this page")
 	u.checkPage("alone")
@@ -62,12 +60,8 @@ func (u *user) logInAsAnna() {
 
 func (u *user) testAccounts() {
 	u.openPage("access")
-	u.click("button", "New token")
-	u.fill("name", "robot")
-	u.click("dialog button", "Save")
-	u.awaitElement("dialog pre", "vmctl_")
-	u.click("dialog button", "I have stored")
-	u.awaitJobs()
+	u.newToken("robot")
+	u.storeSecret()
 	u.click("button", "New user")
 	u.fill("name", "anna")
 	u.fill("secret", password)

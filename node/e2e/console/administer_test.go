@@ -4,81 +4,12 @@ package console
 
 import (
 	"fmt"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 )
 
-// openForm clicks a button within the element that has the given data attribute, and fills in the dialog. values
-// alternates between names and values.
-func (u *user) openForm(within, button string, values ...string) {
-	u.t.Helper()
-	u.click("[data-"+within+"] button", button)
-	u.fillForm(values...)
-}
-
-func (u *user) fillForm(values ...string) {
-	u.t.Helper()
-	for i := 0; i < len(values); i += 2 {
-		u.awaitElement("dialog [name="+values[i]+"]", "")
-		field := fmt.Sprintf("document.querySelector('dialog [name=%s]')", values[i])
-		var kind string
-		switch must(u.t, u.eval(field+".type", &kind)); kind {
-		case "checkbox":
-			u.click("dialog [name="+values[i]+"]", "")
-		case "select-one":
-			must(u.t, u.eval(fmt.Sprintf("%s.value = %q, %[1]s.dispatchEvent(new Event('input', {bubbles: true}))", field, values[i+1]), nil))
-		case "file":
-			var input struct{ Result struct{ ObjectID string } }
-			must(u.t, u.call("Runtime.evaluate", object{"expression": field}, &input))
-			u.mustCall("DOM.setFileInputFiles", object{"objectId": input.Result.ObjectID, "files": []string{values[i+1]}})
-		default:
-			u.fill(values[i], values[i+1])
-		}
-	}
-}
-
-// confirm submits the dialog. The command that it shows must be valid up to the point at which it needs an agent.
-func (u *user) confirm() {
-	u.t.Helper()
-	for command := range strings.Lines(u.readText("dialog .code pre")) {
-		cmd := exec.Command("sh", "-c", `vmctl() { "$0" --socket /nonexistent "$@"; }; `+command, u.VmctlPath)
-		cmd.Stdin = strings.NewReader(password + "\n")
-		if out, _ := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != 5 {
-			u.t.Errorf("%s: %s", command, out)
-		}
-	}
-	u.click("dialog .end button:last-child", "")
-}
-
-func (u *user) submitForm(within, button string, values ...string) {
-	u.t.Helper()
-	u.openForm(within, button, values...)
-	u.finishForm()
-}
-
-func (u *user) finishForm() {
-	u.t.Helper()
-	u.confirm()
-	u.awaitSuccess()
-}
-
-// awaitSuccess waits until the dialog has closed, and its job has ended well.
-func (u *user) awaitSuccess() {
-	u.t.Helper()
-	u.waitUntil("!document.querySelector('dialog') || document.querySelector('dialog [role=alert]')")
-	var refusal string
-	if must(u.t, u.eval("document.querySelector('dialog')?.innerText ?? ''", &refusal)); refusal != "" {
-		u.t.Fatal(refusal)
-	}
-	u.awaitJobs()
-}
-
 func (u *user) testHostsPage() {
-	u.openPage("hosts")
-	must(u.t, os.Mkdir(u.Dir+"/fast", 0o755))
-	u.submitForm("card='Storage pools'", "Add a pool", "name", "fast", "location", "dir:"+u.Dir+"/fast")
+	u.addPool()
 	u.awaitElement("[data-item='fast on a']", "free")
 
 	u.openForm("card=Devices", "Add a device", "name", "printer", "on-a", "usb:04b8:0202", "on-b", "usb:04b8:0202")
@@ -93,8 +24,7 @@ func (u *user) testHostsPage() {
 	u.awaitElement("[data-card='Images on a'] [data-item='drivers.iso']", u.A.StateDir())
 	exported := filepath.Join(u.Dir, "twin.vmctl")
 	u.vmctl(u.B, "export", "twin", exported)
-	u.submitForm("card='Images on b'", "Upload", "file", exported)
-	u.submitForm("item='twin.vmctl'", "Import", "name", "imported")
+	u.importTwin("b", exported)
 	u.awaitElement("[data-card=b]", "imported")
 	u.checkPage("hosts")
 }
@@ -158,13 +88,7 @@ func (u *user) testBackups() {
 	u.awaitElement(terminalSelector, "shared:42")
 	line.Close()
 
-	must(u.t, os.Mkdir(u.Dir+"/nas", 0o700))
-	u.openPage("backups")
-	u.openForm("card=Targets", "Add a target", "name", "nas", "url", "dir:"+u.Dir+"/nas")
-	u.confirm()
-	u.awaitElement("dialog", "shown only once")
-	u.click("dialog button", "I have stored")
-	u.awaitJobs()
+	u.addTarget()
 	u.openForm("card=Schedules", "Add a schedule", "vm", "till", "schedule", "weekly")
 	u.checkPage("schedule")
 	u.finishForm()
@@ -177,14 +101,7 @@ func (u *user) testBackups() {
 	u.submitForm("item=nas", "Check")
 	u.checkPage("backups")
 
-	u.openPage("guests/till/backups")
-	u.openForm("card=Backups", "Verify", "prompt", "ready>")
-	u.confirm()
-	u.awaitNoElement("dialog", "")
-	u.mustCall("Page.reload", nil) // the job must outlive its page
-	u.awaitNoElement(".job", "")
-	u.click("nav a", "Jobs")
-	u.awaitElement("[data-card='In progress'] .item", "till: run a restore test")
+	u.beginRestoreTest("till", "ready>")
 	u.checkPage("jobs")
 	u.openPage("guests/till/backups")
 	u.awaitElement(".badge.good", "verified on")
@@ -203,16 +120,10 @@ func (u *user) testBackups() {
 
 // testCopies renders the card of the copies between sites, because the lab has only one.
 func (u *user) testCopies() {
-	var text string
-	must(u.t, u.eval(`Promise.all(['parts/backups.js', 'lib/ui.js'].map(path => import(new URL(path, document.querySelector('script[type=module]').src))))
-	  .then(([{ Copies }, { html, render }]) => {
-	    const card = document.createElement('div'), copies = [
-	      { vm: 'till', site: 'hq', here: true, state: 'replicating', age_seconds: 14, rpo_seconds: 60 },
-	      { vm: 'db', site: 'leeds', state: 'late', problem: '<b>no room</b>', rpo_seconds: 60 },
-	    ];
-	    render(html(['<', ' copies=', ' />'], Copies, copies), card);
-	    return card.textContent;
-	  })`, &text))
+	text := u.render("/parts/backups.js", "Copies", `{ copies: [
+	  { vm: 'till', site: 'hq', here: true, state: 'replicating', age_seconds: 14, rpo_seconds: 60 },
+	  { vm: 'db', site: 'leeds', state: 'late', problem: '<b>no room</b>', rpo_seconds: 60 },
+	] }`)
 	for _, want := range []string{"till, copied to hq", "14", "db, copied from leeds", "no copy yet", "<b>no room</b>"} {
 		if !strings.Contains(text, want) {
 			u.t.Errorf("%q lacks %q", text, want)

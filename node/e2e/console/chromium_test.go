@@ -7,16 +7,19 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"net/http"
 	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/packaging/lab"
 )
 
@@ -203,14 +206,30 @@ func (u *user) screenshot(name string) {
 	must(u.t, os.WriteFile(filepath.Join(*screenshotDir, name+".png"), shot.Data, 0o644))
 }
 
-// browserErrors returns the browser's errors, unexpected dialogs and windows, and requests to any
-// origin other than the console since the previous call.
+type sentRequest struct {
+	URL, Method string
+	Headers     map[string]string
+}
+
+var (
+	callOnGuest = regexp.MustCompile(`/v1/vms/|/drills/`)
+	// A preview changes nothing, and the removal and the clone of a snapshot go by its ID.
+	callBesideGuest = regexp.MustCompile(`/preview$|/snapshots/[^/]+(/clone)?$`)
+)
+
+// lacksCondition reports whether the request would act on a guest that has changed since the page has shown it.
+func (r sentRequest) lacksCondition() bool {
+	return r.Method != http.MethodGet && callOnGuest.MatchString(r.URL) && !callBesideGuest.MatchString(r.URL) && r.Headers[api.IfGuestHeader] == ""
+}
+
+// browserErrors returns, since the previous call, the browser's errors, unexpected dialogs and windows, requests to any
+// origin other than the console, and those that lack a condition.
 func (u *user) browserErrors() (all []string) {
 	for _, event := range u.takeEvents() {
 		var params struct {
 			Type, URL string
 			Entry     struct{ Level, URL, Text string }
-			Request   struct{ URL string }
+			Request   sentRequest
 		}
 		must(u.t, json.Unmarshal(event.Params, &params))
 		var isError bool
@@ -223,6 +242,7 @@ func (u *user) browserErrors() (all []string) {
 		case "Network.requestWillBeSent", "Network.webSocketCreated":
 			to, err := url.Parse(params.URL + params.Request.URL)
 			isError = err != nil || to.Host != u.origin && to.Scheme != "data" && to.Scheme != "about"
+			isError = isError || params.Request.lacksCondition()
 		}
 		if isError {
 			all = append(all, fmt.Sprintf("%s: %.700s", event.Method, event.Params))

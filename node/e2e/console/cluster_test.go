@@ -117,9 +117,7 @@ func (u *user) testConsoleHostLost() {
 	u.awaitElement(".alarms li", "witness-lost · on a") // an alarm of the peer
 	u.click("[data-plug=b]", "")
 	u.awaitElement("[data-fate=stays-down]", "till")
-	for _, browserError := range u.browserErrors() {
-		u.t.Error(browserError)
-	}
+	u.discardErrors()
 	must(u.t, u.B.PowerCut(u.t.Context()))
 	u.awaitElement(".silence", "b has not responded")
 	u.awaitElement(".top .badge", "Disconnected")

@@ -4,10 +4,8 @@ package console
 
 import (
 	"bufio"
-	"context"
 	"fmt"
 	"io"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -19,43 +17,45 @@ import (
 	"vmctl/packaging/lab"
 )
 
-// TestDefaultsOnThreeHosts opens each page as each role, and submits the forms with only their required fields.
+// TestDefaultsOnThreeHosts opens each page as each role, and submits the forms with only their required fields. A fourth
+// host is another site.
 func TestDefaultsOnThreeHosts(t *testing.T) {
-	must(t, os.MkdirAll(*screenshotDir, 0o755))
-	binary, err := lab.BuildVmctl(t.Context(), "../../..", t.TempDir())
-	must(t, err)
-	l, err := lab.NewWithNodes(context.Background(), binary, 3, t.Logf)
-	must(t, err)
-	t.Cleanup(func() { must(t, l.Close()) })
-	for _, h := range l.Nodes() {
-		must(t, h.WriteAgentConfig(noLoadAlarms))
-	}
-	must(t, l.FormGrownCluster(t.Context()))
+	u := tour{user: newUserOfPair(t, 4), name: "three", host: "a", submitted: formSet{}}
+	u.command = func(args ...string) string { return strings.TrimSpace(u.vmctl(u.A, args...)) }
+	u.origin = u.A.Addr + ":7443"
+	u.begin()
 
-	u := &user{chromium: startChromium(t, l), Lab: l, t: t, origin: l.A.Addr + ":7443"}
-	u.vmctl(l.A, "ha", "timing", "8s")
-	_, err = l.B.CreateFirmwareGuest(t.Context(), "counter", "--start", "--nic", "bridge=br0", "--display", "vnc")
-	must(t, err)
-	tour{u, "three", "a", func(args ...string) string { return strings.TrimSpace(u.vmctl(l.A, args...)) }}.run()
+	u.step("forms-new-host", func() { u.addHost(u.Node("c")) })
+	u.createCounter(u.B, "counter", "--nic", "bridge=br0", "--display", "vnc")
+	u.submitCommonForms()
+	u.step("forms-upgrade", u.steerUpgrade)
+	u.step("forms-second-site", u.recoverOtherSite)
+	u.checkAllSubmitted()
+	u.step("pages", u.visitAsEachRole)
 }
 
 // TestDefaultsInTheDemo does the same in `vmctl demo`, whose hosts have no bridge.
 func TestDefaultsInTheDemo(t *testing.T) {
-	must(t, os.MkdirAll(*screenshotDir, 0o755))
 	binary, err := lab.BuildVmctl(t.Context(), "../../..", t.TempDir())
 	must(t, err)
 	socket, pid := startDemo(t, binary)
-	vmctl := func(args ...string) string {
+	browser := startChromiumAfter(t, `exec nsenter --net="$0" "$@"`, fmt.Sprintf("/proc/%d/ns/net", pid))
+
+	u := tour{user: newUserOf(t, browser, &lab.Lab{VmctlPath: binary, Dir: t.TempDir()}), name: "demo", host: "node-a", submitted: formSet{}}
+	u.command = func(args ...string) string {
 		out, err := exec.Command(binary, append([]string{"--socket", socket}, args...)...).Output()
-		must(t, err)
+		must(u.t, err)
 		return strings.TrimSpace(string(out))
 	}
-	vmctl("ha", "timing", "8s")
+	u.command("ha", "timing", slowLease)
+	u.origin = strings.Split(u.command("console", "enable"), "/")[2]
+	u.begin()
 
-	browser := startChromiumAfter(t, `exec nsenter --net="$0" "$@"`, fmt.Sprintf("/proc/%d/ns/net", pid))
-	u := &user{chromium: browser, Lab: &lab.Lab{VmctlPath: binary, Dir: t.TempDir()}, t: t}
-	u.origin = strings.Split(vmctl("console", "enable"), "/")[2]
-	tour{u, "demo", "node-a", vmctl}.run()
+	u.submitCommonForms()
+	// The demo has no further host, no other site and no package manager.
+	u.checkAllSubmitted("views/hosts.js addHost", "parts/recovery.js rehearse", "parts/recovery.js promote", "parts/recovery.js move",
+		"views/upgrade.js start", "views/upgrade.js steer")
+	u.step("pages", u.visitAsEachRole)
 }
 
 // startDemo runs the demo on a terminal, in a network of its own, until its guest is protected after the first failover.
@@ -91,20 +91,35 @@ type tour struct {
 	name    string // of its pictures
 	host    string
 	command func(args ...string) string
+
+	submitted formSet
 }
 
-func (u tour) run() {
+func (u tour) begin() {
+	u.mustCall("Profiler.enable", object{})
+	u.mustCall("Profiler.startPreciseCoverage", object{})
 	u.setViewport(1280, 850, "light")
 	u.navigate(u.command("console", "enable"))
 	u.awaitElement(".who", "root")
+}
 
+func (u tour) step(name string, run func()) {
+	u.user.step(name, func() {
+		defer u.noteSubmittedForms()
+		run()
+	})
+}
+
+func (u tour) submitCommonForms() {
 	u.step("forms-hosts", u.prepareHosts)
 	u.step("forms-settings", u.editGuest)
 	u.step("forms-power", u.runGuest)
 	u.step("forms-snapshots", u.useSnapshots)
 	u.step("forms-backups", u.useBackups)
+	u.step("forms-restore-test", u.testRestores)
 	u.step("forms-removals", u.removeAll)
-	u.step("pages", u.visitAsEachRole)
+	u.step("forms-accounts", u.addAccounts)
+	u.step("forms-selftest", u.runSelftest)
 }
 
 // press submits the form of a button in the guest's heading.
@@ -119,7 +134,7 @@ func (u tour) press(button string, values ...string) {
 func (u tour) saveUnchanged(within string) {
 	u.t.Helper()
 	u.openForm(within, "Edit")
-	u.click("dialog .end button:last-child", "")
+	u.submit()
 	u.awaitSuccess()
 }
 
@@ -143,16 +158,8 @@ func (u tour) start() {
 	u.awaitJobs()
 }
 
-func (u tour) storeSecret() {
-	u.t.Helper()
-	u.click("dialog button", "I have stored")
-	u.awaitJobs()
-}
-
 func (u tour) prepareHosts() {
-	u.openPage("hosts")
-	must(u.t, os.Mkdir(u.Dir+"/fast", 0o755))
-	u.submitForm("card='Storage pools'", "Add a pool", "name", "fast", "location", "dir:"+u.Dir+"/fast")
+	u.addPool()
 	u.submitForm("card=Devices", "Add a device", "name", "printer", "on-"+u.host, "usb:04b8:0202", "force", "")
 	u.submitForm("item=printer", "Edit", "force", "")
 	u.submitForm("card='Images on "+u.host+"'", "Upload", "file", u.createISO("tools.iso"))
@@ -209,6 +216,8 @@ func (u tour) runGuest() {
 	u.awaitProtected()
 	u.submitForm("card='Failover drill'", "Run a drill", "abrupt", "")
 	u.awaitProtected()
+	u.awaitElement("[data-card='Failover drill']", "Last drill")
+	u.exportAndRemoveDivergedDisks()
 
 	u.openPage("guests")
 	u.click("[data-row=web] input", "")
@@ -238,16 +247,11 @@ func (u tour) useSnapshots() {
 	exported := filepath.Join(u.Dir, "twin.vmctl")
 	u.command("export", "twin", exported)
 	u.openPage("hosts")
-	u.submitForm("card='Images on "+u.host+"'", "Upload", "file", exported)
-	u.submitForm("item='twin.vmctl'", "Import", "name", "imported")
+	u.importTwin(u.host, exported)
 }
 
 func (u tour) useBackups() {
-	must(u.t, os.Mkdir(filepath.Join(u.Dir, "nas"), 0o700))
-	u.openPage("backups")
-	u.openForm("card=Targets", "Add a target", "name", "nas", "url", "dir:"+u.Dir+"/nas")
-	u.confirm()
-	u.storeSecret()
+	u.addTarget()
 	u.submitForm("card=Schedules", "Add a schedule")
 	u.submitForm("card=Schedules] [data-item", "Edit")
 	u.submitForm("card=Schedules] [data-item", "Remove")
@@ -257,6 +261,19 @@ func (u tour) useBackups() {
 	u.openPage("guests/web/backups")
 	u.submitForm("card=Backups", "Restore")
 	u.submitForm("card=Backups", "Remove", "force", "")
+}
+
+// testRestores verifies a backup of counter, which shows no login prompt, and cancels a second test that waits in vain.
+func (u tour) testRestores() {
+	u.openPage("guests/counter/backups")
+	u.awaitElement("h1", "counter")
+	u.submitForm("card=Backups", "Back up")
+	u.submitForm("card=Backups", "Verify", "prompt", counterPrompt)
+
+	u.noteSubmittedForms()
+	u.beginRestoreTest("counter", "never printed")
+	u.submitForm("item='counter: run a restore test'", "Cancel the job")
+	u.awaitElement("[data-card=Finished] [data-item='counter: run a restore test']", "cancelled")
 }
 
 func (u tour) removeAll() {
@@ -273,23 +290,38 @@ func (u tour) removeAll() {
 	for _, item := range []string{"printer", "tools.iso", "fast on " + u.host} {
 		u.submitForm("item='"+item+"'", "Remove")
 	}
-
-	u.openPage("access")
-	u.click("button", "New token")
-	u.fill("name", "robot")
-	u.confirm()
-	u.storeSecret()
-	u.submitForm("account=robot", "Remove")
 }
 
-func (u tour) visitAsEachRole() {
-	roles := []string{"administer", "operate", "look"}
+var roles = []string{"administer", "operate", "look"}
+
+func (u tour) addAccounts() {
 	u.openPage("access")
+	u.newToken("robot")
+	u.storeSecret()
+	u.submitForm("account=robot", "Remove")
+
 	for _, role := range roles {
 		u.addUser(role, role)
 	}
+	u.click("[data-account=look] button", "Add a second factor")
+	u.scanKey()
+	u.submit()
+	u.storeSecret()
+	u.submitForm("account=look", "Remove second factor")
+	u.awaitElement("[data-account=look] button", "Add a second factor")
 	u.submitForm("account=look", "Edit")
 
+	u.openPage("jobs")
+	u.awaitElement("[data-card=Finished]", "robot: create a token")
+	u.awaitElement("[data-card=Finished]", "web: remove snapshot first")
+}
+
+func (u tour) runSelftest() {
+	u.openPage("hosts/checks")
+	u.submitForm("card='Self-test of "+u.host+"'", "Run the self-test")
+}
+
+func (u tour) visitAsEachRole() {
 	pages := strings.Fields("guests hosts hosts/checks hosts/upgrade backups backups/sites jobs timeline timeline/report new access account")
 	for tab := range strings.FieldsSeq("summary screen serial graphs settings snapshots backups events") {
 		pages = append(pages, "guests/counter/"+tab)

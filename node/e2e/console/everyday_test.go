@@ -5,7 +5,6 @@ package console
 import (
 	"fmt"
 	"net/http"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -30,11 +29,6 @@ func TestConsoleEveryDay(t *testing.T) {
 	u.step("failed-page", u.testFailedPage)
 	u.step("secrets", u.testSecretsAndSessions)
 	u.step("own-account", u.testOwnAccount)
-}
-
-func (u *user) awaitErrorAt(field, text string) {
-	u.t.Helper()
-	u.awaitElement(".field:has([name="+field+"][aria-invalid]) [role=alert]", text)
 }
 
 func (u *user) testDefaultsOfANewGuest() {
@@ -98,21 +92,15 @@ func (u *user) testChoiceOfABridge() {
 func (u *user) testStaleSettings() {
 	u.vmctl(u.B, "vm", "create", "db", "--memory", "32M", "--disk", "8M", "--nic", "bridge=br0", "--allow-in", "tcp:22", "--protection", "none")
 	u.openPage("guests/db/settings")
-	wantRefusal := func() {
-		u.t.Helper()
-		u.confirm()
-		u.awaitElement("dialog [role=alert]", "Nothing was done")
-		u.click("dialog button", "Cancel")
-	}
 
 	u.openForm("item=disk0", "Remove", "erase", "")
 	u.vmctl(u.B, "vm", "disk", "rm", "db", "disk0", "--delete")
 	u.vmctl(u.B, "vm", "disk", "add", "db", "8M")
-	wantRefusal()
+	u.confirmWithRefusal("Nothing was done")
 
 	u.openForm("card=Firewall", "Edit", "allow_in", "tcp:22 tcp:443")
 	u.vmctl(u.B, "vm", "set", "db", "--allow-in", "tcp:80")
-	wantRefusal()
+	u.confirmWithRefusal("Nothing was done")
 
 	u.openForm("item=disk0", "Remove")
 	u.awaitElement("dialog h2", "disk0 of db")
@@ -126,17 +114,13 @@ func (u *user) testStaleDialogs() {
 	u.awaitElement(".heading", "stopped on b")
 	u.click(".heading button", "Migrate to a")
 	u.vmctl(u.B, "migrate", "web", "--to", "a")
-	u.confirm()
-	u.awaitElement("dialog [role=alert]", "on node a already")
-	u.click("dialog button", "Cancel")
+	u.confirmWithRefusal("on node a already")
 	u.discardErrors("409")
 
 	u.click(".heading button", "Remove")
 	u.fill("name", "web")
 	u.vmctl(u.A, "vm", "rename", "web", "shop")
-	u.confirm()
-	u.awaitElement("dialog [role=alert]", "Nothing was done")
-	u.click("dialog button", "Cancel")
+	u.confirmWithRefusal("Nothing was done")
 
 	u.awaitElement("h1", "shop")
 	u.click(".tabs a", "Events")
@@ -146,14 +130,23 @@ func (u *user) testStaleDialogs() {
 	u.vmctl(u.B, "vm", "create", "shop", "--memory", "32M")
 	u.awaitElement(".events", "shop created")
 	u.awaitNoElement(".events", "renamed")
-	u.discardErrors("404") // the page may have asked for the removed guest
+	u.discardErrors("409", "404") // the page may have asked for the removed guest
 }
 
 func (u *user) testWithdrawPendingChange() {
-	u.vmctl(u.B, "vm", "set", "till", "--memory", "200M", "--pending")
 	u.openPage("guests/till/settings")
+	u.openForm("card='CPUs and memory'", "Edit", "memory", "180M")
+	u.vmctl(u.B, "vm", "set", "till", "--memory", "200M", "--pending")
+	u.confirmWithRefusal("somebody has changed its settings")
+	u.discardErrors("409")
+
 	u.awaitElement("[data-card='Pending changes']", "200MiB")
-	u.openForm("card=Limits", "Edit", "io-write", "50M")
+	u.openForm("card=Limits", "Edit", "io-write", "50M", "io-read", "fast")
+	u.submit()
+	u.awaitErrorAt("io-read", "unknown unit")
+	u.awaitNoElement("dialog [role=alert]", "line 1")
+	u.discardErrors("400")
+	u.fill("io-read", "")
 	u.confirmWithResult("Done.")
 
 	memory := u.readText("[data-card='CPUs and memory'] dd:nth-of-type(2)")
@@ -162,8 +155,7 @@ func (u *user) testWithdrawPendingChange() {
 }
 
 func (u *user) testSchedules() {
-	must(u.t, os.Mkdir(u.Dir+"/nas", 0o700))
-	u.vmctl(u.B, "backup", "target", "add", "nas", "dir:"+u.Dir+"/nas")
+	u.vmctl(u.B, "backup", "target", "add", "nas", u.newDir("nas", 0o700))
 	u.openPage("backups")
 	u.openForm("card=Schedules", "Add a schedule", "vm", "till", "schedule", "sometimes")
 	u.confirm()
@@ -244,12 +236,6 @@ func (u *user) testFailedPage() {
 	u.takeEvents() // the console logs the fault
 }
 
-func (u *user) addUser(name, role string) {
-	u.click("button", "New user")
-	u.fillForm("name", name, "secret", password, "role", role)
-	u.finishForm()
-}
-
 func (u *user) logIn(name, secret string) {
 	u.t.Helper()
 	u.awaitElement("button", "Log in")
@@ -264,13 +250,7 @@ func (u *user) testSecretsAndSessions() {
 	u.addUser("anna", "administer")
 	u.addUser("ben", "look")
 
-	newToken := func(name string) {
-		u.click("button", "New token")
-		u.fill("name", name)
-		u.confirm()
-		u.awaitElement("dialog[open] pre", "vmctl_")
-	}
-	newToken("first")
+	u.newToken("first")
 	for range 3 {
 		u.pressKey("Escape", 27, 0)
 	}
@@ -284,7 +264,7 @@ func (u *user) testSecretsAndSessions() {
 	u.click("[aria-label='Log out']", "")
 	u.logIn("anna", password)
 	u.openPage("access")
-	newToken("second")
+	u.newToken("second")
 	secret := u.readText("dialog[open] pre")
 	must(u.t, u.eval(`void fetch('/session', {method: 'DELETE'})`, nil))
 	u.awaitElement(".login .note", "Log in here as anna")
@@ -296,7 +276,7 @@ func (u *user) testSecretsAndSessions() {
 	u.awaitElement("[data-account=second]", "")
 
 	// Another tab shares the cookie, so this page meets no expired session.
-	newToken("third")
+	u.newToken("third")
 	must(u.t, u.eval(fmt.Sprintf(`void fetch('/session', {method: 'POST', body: JSON.stringify({name: 'ben', secret: %q})})`, password), nil))
 	u.logIn("ben", password)
 	u.waitUntil(`!document.querySelector('dialog, .job')`)
@@ -317,9 +297,7 @@ func (u *user) testOwnAccount() {
 	u.logIn("anna", password)
 	u.openPage("access")
 	u.openForm("account=anna", "Edit", "role", "look")
-	u.confirm()
-	u.awaitElement("dialog [role=alert]", "only admin")
-	u.click("dialog button", "Cancel")
+	u.confirmWithRefusal("only admin")
 	u.submitForm("account=ben", "Edit", "role", "operate")
 
 	u.click("[aria-label='Log out']", "")

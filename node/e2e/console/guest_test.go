@@ -132,6 +132,7 @@ func (u *user) testScreen() {
 }
 
 func (u *user) testChangeCD() {
+	u.reload() // the page may not yet know of the last command
 	u.click(".drive button", "Eject")
 	u.awaitElement(".drive", "empty")
 	u.awaitJobs()

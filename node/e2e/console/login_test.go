@@ -4,7 +4,6 @@ package console
 
 import (
 	"bufio"
-	"context"
 	"fmt"
 	"io"
 	"net"
@@ -70,15 +69,9 @@ func (u *user) restartAgent(h *lab.Host, binary string) {
 
 // TestLogins logs in to a pair with a second factor and by single sign-on.
 func TestLogins(t *testing.T) {
-	must(t, os.MkdirAll(*screenshotDir, 0o755))
-	binary, err := lab.BuildVmctl(t.Context(), "../../..", t.TempDir())
-	must(t, err)
-	l, err := lab.New(context.Background(), binary, t.Logf)
-	must(t, err)
-	t.Cleanup(func() { must(t, l.Close()) })
-	must(t, l.FormCluster(t.Context()))
-	u := &user{chromium: startChromium(t, l), Lab: l, t: t}
-	u.setViewport(1440, 850, "light")
+	u := newUser(t, 2)
+	binary := u.VmctlPath
+	must(t, u.FormCluster(t.Context()))
 
 	u.vmctl(u.A, "console", "token", "robot") // which waits for a sync
 	seed, output := u.enrolAnna(binary)

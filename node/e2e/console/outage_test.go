@@ -3,74 +3,13 @@
 package console
 
 import (
-	"context"
-	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
 	"vmctl/packaging/lab"
 )
-
-// newUserOfPair forms a pair with a witness among the given number of hosts, and opens a browser.
-func newUserOfPair(t *testing.T, hosts int) *user {
-	must(t, os.MkdirAll(*screenshotDir, 0o755))
-	binary, files, err := lab.BuildVmctlAndGuest(t.Context(), "../../..", t.TempDir())
-	must(t, err)
-	l, err := lab.NewWithNodes(context.Background(), binary, hosts, t.Logf)
-	must(t, err)
-	t.Cleanup(func() { must(t, l.Close()) })
-
-	for _, h := range l.Nodes() {
-		must(t, h.WriteAgentConfig(noLoadAlarms))
-	}
-	must(t, l.FormCluster(t.Context()))
-
-	u := &user{chromium: startChromium(t, l), Lab: l, t: t, files: files}
-	u.vmctl(l.A, "ha", "timing", "6s")
-	u.setViewport(1440, 850, "light")
-	return u
-}
-
-func (u *user) openConsoleOf(h *lab.Host) {
-	u.origin = h.Addr + ":7443"
-	u.navigate(u.loginLink(h))
-	u.awaitElement("h1", "")
-}
-
-// step runs a subtest in which the browser must log no error. After a failure, the next step gets a fresh page.
-func (u *user) step(name string, run func()) {
-	parent := u.t
-	passed := parent.Run(name, func(t *testing.T) {
-		u.t = t
-		defer func() {
-			for _, browserError := range u.browserErrors() {
-				t.Error(browserError)
-			}
-		}()
-		run()
-	})
-
-	u.t = parent
-	if !passed {
-		u.screenshot("failed-" + name)
-		u.mustCall("Page.reload", nil)
-		u.awaitNoElement("dialog, .job", "")
-		u.awaitElement("h1", "")
-	}
-}
-
-// confirmWithResult submits the dialog, whose job must succeed with a text.
-func (u *user) confirmWithResult(want string) {
-	u.t.Helper()
-	u.confirm()
-	if got := u.readText(".job:is(.good, .warn, .bad), dialog [role=alert]"); !strings.Contains(got, want) {
-		u.t.Fatalf("the result %q lacks %q", got, want)
-	}
-	u.awaitJobs()
-}
 
 // TestConsoleInAnOutage rehearses the loss of a host, and then gets through a real one. Only the preparation uses commands.
 func TestConsoleInAnOutage(t *testing.T) {
@@ -83,8 +22,7 @@ func TestConsoleInAnOutage(t *testing.T) {
 		_, err := u.A.CreateFirmwareGuest(t.Context(), name, flags...)
 		must(t, err)
 	}
-	must(t, os.Mkdir(u.Dir+"/nas", 0o700))
-	u.vmctl(u.A, "backup", "target", "add", "nas", "dir:"+u.Dir+"/nas")
+	u.vmctl(u.A, "backup", "target", "add", "nas", u.newDir("nas", 0o700))
 	u.vmctl(u.A, "backup", "run", "print")
 	u.openConsoleOf(u.B)
 
@@ -161,14 +99,7 @@ func (u *user) testDivergedDisks() {
 	u.awaitElement("[data-item^=Epoch]", "on a")
 	u.checkPage("summary")
 
-	exported := filepath.Join(u.Dir, "exported")
-	must(u.t, os.Mkdir(exported, 0o755))
-	u.openForm("card='Diverged disks'", "Export", "directory", exported)
-	u.confirmWithResult("Written: " + exported)
-
-	first := u.readText("[data-item^=Epoch] strong")
-	u.submitForm("card='Diverged disks'", "Remove")
-	u.awaitNoElement("[data-item^=Epoch]", first)
+	u.exportAndRemoveDivergedDisks()
 }
 
 func (u *user) testFinishedJobs() {

@@ -19,8 +19,7 @@ var readmeHistory = flag.Duration("console.readme", 0, "instead of testing, reco
 // page to path. A guest's page goes beside it.
 func (u *user) takeReadmePicture(history time.Duration, path string) {
 	ctx := u.t.Context()
-	must(u.t, u.FormCluster(ctx))
-	u.vmctl(u.B, "ha", "timing", "4s")
+	u.formPair()
 	var guests []*lab.SerialShellGuest
 	for i, guest := range []struct {
 		on          *lab.Host
@@ -38,9 +37,7 @@ func (u *user) takeReadmePicture(history time.Duration, path string) {
 			must(u.t, err)
 		}
 	}
-	u.origin = u.B.Addr + ":7443"
-	u.setViewport(1440, 850, "light")
-	u.navigate(u.loginLink(u.B))
+	u.openConsoleOf(u.B)
 	u.awaitElement(".verdict", "3 of 3 protected guests will fail over")
 	u.awaitElement("h1", "Healthy")
 	u.awaitElement(".meter b", "%")

@@ -3,11 +3,8 @@
 package console
 
 import (
-	"encoding/json"
-	"strings"
 	"testing"
 
-	"vmctl/node/api"
 	"vmctl/packaging/lab"
 )
 
@@ -15,11 +12,7 @@ import (
 func TestConsoleOfASecondSite(t *testing.T) {
 	u := newUserOfPair(t, 3)
 	hq := u.Node("c")
-
-	var link api.ConsoleLink
-	must(t, json.Unmarshal([]byte(u.vmctl(hq, "--output", "json", "console", "enable")), &link))
-	token := strings.TrimSpace(u.vmctl(hq, "dr", "accept", "leeds"))
-	u.vmctl(u.A, "dr", "site", "add", "hq", "https://"+hq.Addr+":7443", "--token", token, "--fingerprint", link.Fingerprint)
+	u.connectSites(u.A, hq)
 
 	_, err := lab.StartSerialShellGuest(t.Context(), u.A, "till", lab.GuestAddr, u.files, "--disk", "16M", "--protection", "none")
 	must(t, err)

@@ -3,21 +3,9 @@
 package console
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"os"
-	"strings"
 	"testing"
-
-	"vmctl/packaging/lab"
 )
-
-func (u *user) choose(selector, value string) {
-	u.t.Helper()
-	u.waitUntil(fmt.Sprintf(`(e => e && (e.value = %q, e.value === %[1]q) && e.dispatchEvent(new Event('input', {bubbles: true})))(document.querySelector(%q))`,
-		value, selector))
-}
 
 func (u *user) awaitRows(names string) {
 	u.t.Helper()
@@ -26,44 +14,22 @@ func (u *user) awaitRows(names string) {
 
 // TestConsoleOfASite adds a third host to a pair, manages 40 guests, and loses a host.
 func TestConsoleOfASite(t *testing.T) {
-	binary, err := lab.BuildVmctl(t.Context(), "../../..", t.TempDir())
-	must(t, errors.Join(err, os.MkdirAll(*screenshotDir, 0o755)))
-	l, err := lab.NewWithNodes(context.Background(), binary, 3, t.Logf)
-	must(t, err)
-	t.Cleanup(func() { must(t, l.Close()) })
-	for _, h := range l.Nodes() {
-		must(t, h.WriteAgentConfig(noLoadAlarms))
-	}
-	third := l.Node("c")
-	must(t, errors.Join(l.FormCluster(t.Context()), third.PowerOn(t.Context())))
-	u := &user{chromium: startChromium(t, l), Lab: l, t: t, origin: l.A.Addr + ":7443"}
-	defer func() {
-		for _, browserError := range u.browserErrors() {
-			t.Error(browserError)
-		}
-		if t.Failed() {
-			u.screenshot("failed")
-		}
-	}()
-	u.vmctl(l.A, "ha", "timing", "6s")
-	u.setViewport(1440, 850, "light")
-	u.navigate(u.loginLink(l.A))
-	u.click("nav a", "Hosts")
-	u.click("button", "Add a host")
-	u.click("dialog button.primary", "")
-	u.awaitElement("dialog pre", "cluster join")
-	u.vmctl(third, strings.Fields(u.readText("dialog pre"))[1:]...)
-	u.click("dialog button", "Close")
-	must(t, l.A.WaitForEtcd(t.Context(), waitTimeout))
-	u.awaitElement("[data-card=c]", third.Addr)
-	u.awaitElement("[data-card^=Witness]", l.Witness.Addr)
+	u := newUserOfPair(t, 3)
+	u.openConsoleOf(u.A)
+	u.tryStep("site", u.testSite)
+}
+
+func (u *user) testSite() {
+	third := u.Node("c")
+	u.addHost(third)
+	u.awaitElement("[data-card^=Witness]", u.Witness.Addr)
 
 	for i := range 40 {
 		role, level := "office", "none"
 		if i < 9 {
 			role, level = "till", "restart"
 		}
-		u.vmctl(l.A, "--node", l.Nodes()[i%3].Name, "vm", "create", fmt.Sprint(role, "-", i+1), "--memory", fmt.Sprint(16+i, "M"), "--disk", "4M",
+		u.vmctl(u.A, "--node", u.Nodes()[i%3].Name, "vm", "create", fmt.Sprint(role, "-", i+1), "--memory", fmt.Sprint(16+i, "M"), "--disk", "4M",
 			"--label", "role="+role, "--protection", level)
 	}
 	u.openPage("guests")
@@ -103,7 +69,7 @@ func TestConsoleOfASite(t *testing.T) {
 
 	u.openPage("")
 	u.awaitElement("h1", "Healthy")
-	must(t, third.PowerCut(t.Context()))
+	must(u.t, third.PowerCut(u.t.Context()))
 	u.awaitElement("[data-incident=c]", "New replicas in")
 	u.awaitElement("[data-incident=c]", "till-9 on ")
 	u.awaitElement("[data-incident=c] details", "not-protected")

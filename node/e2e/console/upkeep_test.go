@@ -3,7 +3,6 @@
 package console
 
 import (
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -36,15 +35,6 @@ func (u *user) testChecks() {
 	u.checkPage("checks")
 }
 
-// discardErrors drops the failed requests with the given statuses, which the browser logs as errors.
-func (u *user) discardErrors(statuses ...string) {
-	for _, entry := range u.browserErrors() {
-		if !slices.ContainsFunc(statuses, func(status string) bool { return strings.Contains(entry, "status of "+status) }) {
-			u.t.Error(entry)
-		}
-	}
-}
-
 // testUpgradeForm stops at a refusal, because the lab's hosts share the packages of the machine that runs the test.
 func (u *user) testUpgradeForm() {
 	u.openPage("hosts/upgrade")
@@ -59,17 +49,10 @@ func (u *user) testUpgradeForm() {
 
 // testUpgradePlan renders a plan, because the lab's hosts cannot follow one.
 func (u *user) testUpgradePlan() {
-	var text string
-	must(u.t, u.eval(`Promise.all(['/views/upgrade.js', '/lib/ui.js'].map(path => import(location.origin + path)))
-	  .then(([{ Progress }, { html, render }]) => {
-	    const card = document.createElement('div');
-	    const plan = {
-	      id: 'new', state: 'halted', reason: '<b>no room</b>', started: '2027-01-03T02:00:00Z', stages: ['0.5.0'], options: { system: true },
-	      hosts: [{ node: 'a', plan: 'new', step: 'installing' }, { node: 'b', plan: 'old', step: 'done', silent: true }],
-	    };
-	    render(html(['<', ' plan=', ' />'], Progress, plan), card);
-	    return card.textContent;
-	  })`, &text))
+	text := u.render("/views/upgrade.js", "Progress", `{ plan: {
+	  id: 'new', state: 'halted', reason: '<b>no room</b>', started: '2027-01-03T02:00:00Z', stages: ['0.5.0'], options: { system: true },
+	  hosts: [{ node: 'a', plan: 'new', step: 'installing' }, { node: 'b', plan: 'old', step: 'done', silent: true }],
+	} }`)
 
 	for part, want := range map[string]bool{"<b>no room</b>": true, "To 0.5.0, with the system": true, "installing": true, "unreachable": true, "done": false} {
 		if strings.Contains(text, part) != want {
