@@ -1,8 +1,10 @@
 package guest
 
-import "vmctl/node/model"
+import (
+	"context"
 
-import "context"
+	"vmctl/node/model"
+)
 
 // Locked is the Conflict that applies while the guest is locked against removal. No --force overrides it.
 func Locked(_ context.Context, g *Guest, attempt string) error {

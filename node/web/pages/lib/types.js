@@ -12,6 +12,7 @@
  * @property {string} name
  * @property {string} uuid
  * @property {string} state
+ * @property {boolean} run
  * @property {string} owner
  * @property {{ level: string }} protection
  * @property {string[]} [addresses]
