@@ -243,6 +243,8 @@ func (u tour) useSnapshots() {
 	u.press("Clone", "name", "twin")
 	u.openPage("guests/web/snapshots")
 	u.submitForm("snapshot=first", "Remove")
+	u.openPage("jobs")
+	u.awaitElement("[data-card=Finished]", "web: remove snapshot first")
 
 	exported := filepath.Join(u.Dir, "twin.vmctl")
 	u.command("export", "twin", exported)
@@ -313,7 +315,6 @@ func (u tour) addAccounts() {
 
 	u.openPage("jobs")
 	u.awaitElement("[data-card=Finished]", "robot: create a token")
-	u.awaitElement("[data-card=Finished]", "web: remove snapshot first")
 }
 
 func (u tour) runSelftest() {
