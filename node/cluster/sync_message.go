@@ -30,7 +30,7 @@ type SyncMessage struct {
 	// Roster is nil if the cluster has never grown.
 	Roster *records.Roster  `msgpack:"roster,omitempty"`
 	Keys   *keyring.Keyring `msgpack:"keys,omitempty"`
-	// Digest summarizes the sender's records, settings and backup records. Only a grown cluster uses it.
+	// Digest summarizes the sender's records, settings and backup records. A node that is joining sends none.
 	Digest uint64 `msgpack:"digest,omitempty"`
 	// Brief is set if Versions, Settings and Backups are left out, in the expectation that the digests
 	// match once Guests is merged. If they do not, a complete message follows.

@@ -283,7 +283,7 @@ func (x *RecordSyncer) messageFor(node string, brief bool) (SyncMessage, error) 
 	k.Witnesses, k.Roster, k.Node, k.State, k.Diverged = record.Witnesses, record.Roster, info, state, diverged
 	if k.Keys = &record.Keys; isJoining {
 		k.Backups = nil
-	} else if record.Roster.IsActive() {
+	} else {
 		k.Digest = all.digest
 	}
 	return k, err

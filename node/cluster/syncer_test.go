@@ -127,15 +127,17 @@ func (n syncNode) sync(other syncNode) (bytes int) {
 }
 
 func TestSyncTrafficFollowsChanges(t *testing.T) {
-	a, b := newGrownSyncNode(t, "a"), newGrownSyncNode(t, "b")
-	for i := range 200 {
-		a.putGuest(fmt.Sprint("guest", i), 1)
-	}
-	a.sync(b)
-	a.putGuest("guest7", 2)
-	b.putGuest("guest8", 2)
-	if changed, idle := a.sync(b), a.sync(b); changed > 3000 || idle > 2000 {
-		t.Errorf("two changes took %d bytes, and none took %d", changed, idle)
+	for kind, newNode := range map[string]func(*testing.T, string) syncNode{"pair": newSyncNode, "grown": newGrownSyncNode} {
+		a, b := newNode(t, "a"), newNode(t, "b")
+		for i := range 200 {
+			a.putGuest(fmt.Sprint("guest", i), 1)
+		}
+		a.sync(b)
+		a.putGuest("guest7", 2)
+		b.putGuest("guest8", 2)
+		if changed, idle := a.sync(b), a.sync(b); changed > 3000 || idle > 2000 {
+			t.Errorf("%s: two changes took %d bytes, and none took %d", kind, changed, idle)
+		}
 	}
 }
 
