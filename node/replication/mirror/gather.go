@@ -68,11 +68,8 @@ func (s *session) applyGathered(ctx context.Context) error {
 			c.disk.StartRead(c.off, c.length)
 		}
 	}
-	for _, c := range g.changes {
-		if err := s.applyChange(c); err != nil {
-			return err
-		}
-		s.applied.Store(c.id)
+	if err := s.applyAsBatch(g.changes); err != nil {
+		return err
 	}
 
 	gatherBuffers.Put(g.buffer)
@@ -80,6 +77,19 @@ func (s *session) applyGathered(ctx context.Context) error {
 	clear(g.changes)
 	g.changes = g.changes[:0]
 	return s.sendAck(false)
+}
+
+func (s *session) applyAsBatch(changes []change) error {
+	for _, c := range changes {
+		c.disk.BeginBatch()
+		defer c.disk.EndBatch()
+
+		if err := s.applyChange(c); err != nil {
+			return err
+		}
+		s.applied.Store(c.id)
+	}
+	return nil
 }
 
 func (r *Receiver) hasMarker() bool {

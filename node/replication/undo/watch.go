@@ -40,6 +40,8 @@ type watch struct {
 	stored    stamp
 	stampFile *os.File // nil if the stamp cannot be stored
 	isClosed  bool
+	inBatch   bool // see Disk.BeginBatch
+	isAhead   bool // the stamp reaches into the future, and modified is not current
 }
 
 // Watch makes the disk notice changes of its image by other programs, from now on. Once it has noticed one, it refuses all writes.
@@ -97,7 +99,29 @@ func (d *Disk) Seal() {
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.catchUp()
 	w.storeTimes(w.modified, w.modified, true)
+}
+
+// BeginBatch makes the watch treat the writes until EndBatch as one, which saves four system calls for each. Keep a batch
+// short, because only package writers notices a change meanwhile.
+func (d *Disk) BeginBatch() { d.watch.setBatch(true) }
+
+// EndBatch ends the batch, if there is one.
+func (d *Disk) EndBatch() { d.watch.setBatch(false) }
+
+func (w *watch) setBatch(inBatch bool) {
+	if w == nil {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	defer w.storeDamage()
+
+	w.inBatch = inBatch
+	if !inBatch {
+		w.catchUp()
+	}
 }
 
 // write runs one change of the image. The stamp reaches lead into the future meanwhile. Afterwards it is exact again, or else
@@ -110,7 +134,7 @@ func (w *watch) write(lead int64, change func() error) error {
 	defer w.mu.Unlock()
 	defer w.storeDamage()
 
-	if w.hasTimes {
+	if w.hasTimes && !w.isAhead {
 		w.compare()
 	}
 	damage := w.knownDamage()
@@ -123,15 +147,29 @@ func (w *watch) write(lead int64, change func() error) error {
 
 	var now unix.Timespec
 	_ = unix.ClockGettime(unix.CLOCK_REALTIME, &now) // the clock of the file's times
-	w.storeTimes(min(w.modified, now.Nano()), max(w.modified, now.Nano())+lead, false)
+	if !w.isAhead || w.stored.Until < now.Nano()+lead/2 {
+		w.storeTimes(min(w.modified, now.Nano()), max(w.modified, now.Nano())+lead, false)
+	}
+	w.isAhead = true
 	err := change()
 
+	if !w.inBatch {
+		w.catchUp()
+	}
+	return err
+}
+
+// catchUp makes the stamp exact after a write. The caller holds mu.
+func (w *watch) catchUp() {
+	if !w.isAhead {
+		return
+	}
+	w.isAhead = false
 	info := w.stat()
 	if info != nil {
 		w.modified = info.ModTime().UnixNano()
 		w.storeTimes(w.modified, w.modified, false)
 	}
-	return err
 }
 
 // stat compares the image's length. It returns nil if the storage has failed, which is not the watch's to report. The caller holds mu.
@@ -148,6 +186,7 @@ func (w *watch) stat() fs.FileInfo {
 
 // compare compares the image with what the last write has left. The caller holds mu.
 func (w *watch) compare() {
+	w.catchUp()
 	info := w.stat()
 	if info != nil && w.hasTimes && info.ModTime().UnixNano() != w.modified {
 		w.noteDamage("its modification time has changed")

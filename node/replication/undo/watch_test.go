@@ -85,6 +85,11 @@ func TestChangeRightAfterTheLastWriteOfADeadProcessIsNoticed(t *testing.T) {
 	for name, write := range map[string]func(*Disk) error{
 		"write": writeLastBlock,
 		"hole":  func(d *Disk) error { return d.Zero(0, blockSize) },
+		"batch": func(d *Disk) error {
+			d.BeginBatch()
+			defer d.EndBatch()
+			return errors.Join(writeLastBlock(d), d.CheckImage(), writeLastBlock(d), writeLastBlock(d))
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "image")
@@ -104,6 +109,30 @@ func TestChangeRightAfterTheLastWriteOfADeadProcessIsNoticed(t *testing.T) {
 				t.Errorf("after a change the check returns %v", err)
 			}
 		})
+	}
+}
+
+func TestDeathInABatchLeavesAnIntactImage(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "image")
+	d := openWatched(t, path)
+	d.BeginBatch()
+	err := errors.Join(writeLastBlock(d), writeLastBlock(d), d.Close(), CheckImage(path, path, thisBoot))
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+func TestBatchDoesNotHideAnEarlierChange(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "image")
+	d := openWatched(t, path)
+	if err := overwriteLater(path); err != nil {
+		t.Fatal(err)
+	}
+
+	d.BeginBatch()
+	defer d.EndBatch()
+	if err := writeLastBlock(d); !errors.Is(err, ErrModified) {
+		t.Errorf("the write returns %v", err)
 	}
 }
 
