@@ -29,7 +29,7 @@ func (s *exitRecorder) setQuiesced(isQuiesced bool) { s.quiesced = isQuiesced }
 func (s *exitRecorder) RecordQEMUExit(exit vm.Exit) {
 	clean := exit.DisksFlushed() || s.quiesced && !exit.DiskError
 	s.quiesced, s.pageCacheTrusted = false, !exit.DiskError
-	s.endRun(clean)
+	s.logLedgerError(s.guest.Ledger().RecordQEMUExit(clean))
 	if exit.DisksFlushed() && s.guest.Spec().HasSharedDisks() {
 		if err := s.guest.UpdateLocalState(func(p *records.LocalState) { p.WriterBoot = "" }); err != nil {
 			s.guest.Log.Warn("cannot store that no write is in flight", "error", err)
@@ -41,7 +41,7 @@ func (s *exitRecorder) RecordQEMUExit(exit vm.Exit) {
 // shows a running QEMU, that QEMU exited while no agent was watching, and its exit counts as
 // unclean. The scratch files of its capture are deleted.
 func (s *exitRecorder) RecordUnobservedQEMUExit() {
-	s.endRun(false)
+	s.logLedgerError(s.guest.Ledger().RecordUnobservedQEMUExit())
 	if err := os.RemoveAll(viewsDir(s.guest)); err != nil {
 		s.guest.Log.Warn("cannot clean up an interrupted snapshot", "error", err)
 	}
@@ -49,13 +49,11 @@ func (s *exitRecorder) RecordUnobservedQEMUExit() {
 		return
 	}
 	s.dropUntrustedPageCache()
-	if err := s.guest.Ledger().FingerprintPromotedImages(); err != nil { // needed if a replica was promoted here but its guest never started
-		s.guest.Log.Error("cannot store the disk ledger", "error", err)
-	}
+	s.logLedgerError(s.guest.Ledger().FingerprintPromotedImages()) // needed if a replica was promoted here but its guest never started
 }
 
-func (s *exitRecorder) endRun(clean bool) {
-	if err := s.guest.Ledger().RecordQEMUExit(clean); err != nil {
+func (s *exitRecorder) logLedgerError(err error) {
+	if err != nil {
 		s.guest.Log.Error("cannot store the disk ledger", "error", err)
 	}
 }

@@ -126,6 +126,24 @@ func TestClockThatIsSetBackIsNoRollback(t *testing.T) {
 	}
 }
 
+func TestSnapshotAfterAnUnobservedExitReadsEverything(t *testing.T) {
+	for _, hasRebooted := range []bool{false, true} {
+		owner, _, _ := inSync(t)
+		owner.TrackChangesSinceSnapshot("backup", []string{"d"})
+		must(t, owner.CommitSnapshot("backup", nil))
+
+		if hasRebooted {
+			owner.reboot()
+		}
+		owner.restart()
+		must(t, owner.RecordUnobservedQEMUExit())
+		owner.restart()
+		if _, isTracked := owner.ChangedSinceSnapshot("backup", "d"); isTracked != hasRebooted {
+			t.Errorf("rebooted: %t; the next snapshot is incremental: %t", hasRebooted, isTracked)
+		}
+	}
+}
+
 func TestUsersDeviceIsNotTrustedAfterAReboot(t *testing.T) {
 	for path, isTrusted := range map[string]bool{"/dev/disk/by-id/wwn-1": false, "/srv/disk.raw": true} {
 		owner, replica := newCopy(t), newCopy(t)
