@@ -46,7 +46,7 @@ func (w *commitWaits) describe(period time.Duration) string {
 	}
 
 	each := w.waited / time.Duration(w.checkpoints)
-	return fmt.Sprintf("replies wait for a checkpoint %.0f %% of the time, %v after each commit, which limits a client to %.0f commits a second; "+
+	return fmt.Sprintf("replies wait for a checkpoint %.0f %% of the time, on average %v after each commit, which limits a client to %.0f commits a second; "+
 		"with `--protection restart` they do not wait, but a failover boots the guest",
 		100*w.waited.Seconds()/period.Seconds(), each.Round(100*time.Microsecond), math.Ceil(1/each.Seconds()))
 }

@@ -17,9 +17,9 @@ func TestRepliesThatKeepWaitingAreReported(t *testing.T) {
 		want        string
 	}{
 		{"ten commits a second", 100 * ms, 8 * ms, durable, ""},
-		{"a client that commits in turn", 10 * ms, 8 * ms, durable, "80 % of the time, 8ms after each commit, which limits a client to 125 commits a second"},
+		{"a client that commits in turn", 10 * ms, 8 * ms, durable, "80 % of the time, on average 8ms after each commit, which limits a client to 125 commits a second"},
 		{"the load has ended", 500 * ms, 0, durable, ""},
-		{"a few commits on a busy host", 200 * ms, 80 * ms, durable, "40 % of the time, 80ms after each commit, which limits a client to 13 commits"},
+		{"a few commits on a busy host", 200 * ms, 80 * ms, durable, "40 % of the time, on average 80ms after each commit, which limits a client to 13 commits"},
 		{"all output waits with ft", 10 * ms, 8 * ms, OutputBufferingBudget{Latency: 50 * ms}, ""},
 	} {
 		for range 3 * commitWaitPeriod / step.every {

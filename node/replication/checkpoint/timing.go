@@ -13,8 +13,11 @@ const (
 	pauseDivisor          = 20
 	migrationPauseDivisor = 4
 	bufferedPauseDivisor  = 3
-	durablePauseDivisor   = 2
 )
+
+// durablePauseShare is the part of its time for which a durable guest that looks idle may be paused. A lower one slows a lone client,
+// whose next commit and its checkpoint's transfer take about half as long as a pause.
+const durablePauseShare = 2.0 / 3
 
 // idleOutputInterval is the checkpoint interval while output buffering is on but no output is
 // waiting.
@@ -99,7 +102,7 @@ func (r *checkpointTiming) minInterval(budget OutputBufferingBudget, guestIsIdle
 	case !guestIsIdle:
 		shortest = r.pause * bufferedPauseDivisor
 	case budget.OnlyAfterFlush:
-		shortest = r.pause * durablePauseDivisor
+		shortest = time.Duration(float64(r.pause) / durablePauseShare)
 	}
 	// Reads make checkpoints large. A guest that seldom flushes must not wait for that because another one commits.
 	if r.yields && !budget.OnlyAfterFlush {

@@ -90,11 +90,11 @@ func TestDurableGuestIsPausedForALimitedShare(t *testing.T) {
 		slowdown     float64
 		want         time.Duration
 	}{
-		"half of the time if it looks idle":       {idle: true, want: 20 * ms},
+		"two thirds of the time if it looks idle": {idle: true, want: 15 * ms},
 		"a third if it is busy":                   {want: 30 * ms},
 		"the user's share":                        {idle: true, slowdown: 0.8, want: 12500 * time.Microsecond},
 		"also below that of regular checkpoints":  {idle: true, slowdown: 0.01, want: time.Second},
-		"a reader does not wait for other guests": {idle: true, yields: true, want: 20 * ms},
+		"a reader does not wait for other guests": {idle: true, yields: true, want: 15 * ms},
 	} {
 		timing := checkpointTiming{yields: test.yields}
 		timing.add(Stats{Pause: 10 * ms, SendTime: 30 * ms})
