@@ -68,7 +68,7 @@ func vmDiverged(c *cli.Context) error {
 		for _, k := range diverged {
 			fmt.Fprintf(w, "%s\t%d\t%s\t%s\t%s\t%s\t%s\n", k.Node, k.Epoch, ifElse(k.OfReplica, "overwritten", ifElse(k.ReplicaComplete, "complete", "-")),
 				k.Since.Local().Format(time.DateTime), formatBytes(k.Bytes), k.Path,
-				ifElse(k.Blocks, ifElse(k.Inexact, "blocks, inexact", "blocks"), "images"))
+				ifElse(k.Blocks, "blocks", "images")+ifElse(k.Inexact, ", inexact", ""))
 		}
 	})
 }

@@ -83,7 +83,11 @@ func (s *DivergedStore) List() ([]records.DivergedDisks, error) {
 			return nil, fmt.Errorf("read the diverged disks: %w", err)
 		}
 		retained := s.guest.State().LocalState().Retained
-		k.Inexact = k.Blocks && retained.ChainTo(epoch) == nil
+		if k.Blocks {
+			k.Inexact = retained.ChainTo(epoch) == nil
+		} else {
+			k.Inexact = !disk.IsMissing(filepath.Join(k.Path, modifiedBaseMarker))
+		}
 		list = append(list, k)
 	}
 	slices.SortFunc(list, func(a, b records.DivergedDisks) int { return cmp.Compare(b.Epoch, a.Epoch) })
@@ -167,7 +171,11 @@ func (s *DivergedStore) Remove(diverged records.DivergedDisks, reason string) er
 	name := s.guest.Name()
 	text := fmt.Sprintf("removed the diverged disks of %s, epoch %d, which were retained in %s since %s (%d MiB): %s",
 		name, diverged.Epoch, diverged.Path, diverged.Since.Format(time.DateTime), diverged.Bytes>>20, reason)
-	s.host.Journal.Record(events.Warning, "kept-removed", name, text)
+	severity := events.Warning
+	if diverged.Superseded {
+		severity = events.Info
+	}
+	s.host.Journal.Record(severity, "kept-removed", name, text)
 	s.host.Journal.Flush()
 	if s.guest.State().LocalState().Retained.ChainTo(diverged.Epoch) != nil {
 		if err := s.stopRetaining(diverged.Epoch); err != nil {

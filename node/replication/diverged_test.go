@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"vmctl/ha"
+	"vmctl/node/events"
 	"vmctl/node/records"
 	"vmctl/node/state/statetest"
 	"vmctl/store"
@@ -216,4 +217,32 @@ func TestAgeOfDivergedDisksIgnoresWallClock(t *testing.T) {
 			t.Errorf("expired sets after one, two and three hours: %v", expired)
 		}
 	})
+}
+
+func TestDisksThatASwitchoverLeavesRaiseNoWarning(t *testing.T) {
+	const epoch = 20
+	s := newTestSecondary(t, "b")
+	must(t, s.test.Host.DB.Update(func(tx *store.Tx) error {
+		_, err := records.FailoverWriteLossRecords.Put(tx, statetest.ID, records.FailoverWriteLossRecord{Epoch: epoch, ReplicaComplete: true})
+		return err
+	}))
+	must(t, s.guest.UpdateLocalState(func(local *records.LocalState) { local.SwitchoverEpoch = epoch }))
+	must(t, s.guest.OverruleRecord(func(r *records.Guest) { r.AddTakeover(records.Takeover{Epoch: epoch, Kept: records.KeptAll}) }))
+	must(t, os.MkdirAll(s.guest.Layout.DisksDir(), 0o700))
+	must(t, os.WriteFile(filepath.Join(s.guest.Layout.DisksDir(), "disk0.qcow2"), []byte("data"), 0o600))
+
+	must(t, s.clearForReplica(records.LocalState{Epoch: epoch}, records.OpenReplicaRequest{}, false, nil))
+	list, err := s.Diverged.List()
+	if err != nil || !list[0].Superseded {
+		t.Fatalf("%+v, %v", list, err)
+	}
+	must(t, s.Diverged.Remove(list[0], "the replica is complete"))
+
+	logged, err := s.host.Journal.EventsAfter(0)
+	must(t, err)
+	for _, event := range logged {
+		if event.Severity != string(events.Info) {
+			t.Errorf("%+v", event)
+		}
+	}
 }

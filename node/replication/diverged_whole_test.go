@@ -42,6 +42,16 @@ func (s *testSecondary) runGuestHere(t *testing.T) {
 	must(t, os.WriteFile(s.replicaDisk("d1"), make([]byte, 16*kib), 0o600))
 }
 
+func TestWholeImagesFromAModifiedReplicaAreInexact(t *testing.T) {
+	s := newWithOnlyCopy(t)
+	must(t, s.Diverged.noteModifiedBase())
+	must(t, s.Diverged.MakeWhole(t.Context(), ignoreProgress))
+
+	if kept := s.divergedOf(t, 3); kept.Blocks || !kept.Inexact {
+		t.Errorf("%+v", kept)
+	}
+}
+
 func TestOnlyCopyOutlastsAPromotion(t *testing.T) {
 	s := newWithOnlyCopy(t)
 	must(t, s.Diverged.makeWholeBeforePromotion(t.Context()))

@@ -352,7 +352,7 @@ func (s *Secondary) clearForReplica(local records.LocalState, request records.Op
 	if local.Epoch == 0 || switchedOver {
 		return nil
 	}
-	disks, name, dir := s.guest.Layout.DisksDir(), s.guest.Name(), s.divergedDir(local.Epoch)
+	disks, dir := s.guest.Layout.DisksDir(), s.divergedDir(local.Epoch)
 	spec := s.guest.Spec()
 	mayHaveNoFiles := spec.HasSharedDisks() || len(spec.Disks) == 0 // shared disks do not diverge
 	if entries, _ := os.ReadDir(disks); len(entries)+len(local.Relocated)+len(reused) == 0 && mayHaveNoFiles {
@@ -368,11 +368,13 @@ func (s *Secondary) clearForReplica(local records.LocalState, request records.Op
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
 	var err error
+	isSuperseded := false
 	if s.guest.FailoverKeptAllWrites(local.Epoch) {
 		switch marker := filepath.Join(disks, inSyncMarker); {
 		case request.Alteration != 0 || s.missedAlteration() != 0 || s.guest.Ledger().MayHaveWantedEdit():
 			err = markOwnerAltered(disks)
 		case s.guest.HasNextOwnerAllWrites(local.Epoch) && len(local.UserFiles) == 0 && !s.mayHaveInternalSnapshots():
+			isSuperseded = true
 			err = os.WriteFile(marker, []byte(supersededText), 0o600)
 		default:
 			err = os.WriteFile(marker, nil, 0o600)
@@ -390,14 +392,25 @@ func (s *Secondary) clearForReplica(local records.LocalState, request records.Op
 	if err != nil {
 		return fmt.Errorf("keep the former owner's disks: %w", err)
 	}
-	text := fmt.Sprintf("retained the diverged disks of %s, epoch %d, in %s: they may contain writes that the new owner never received", name, local.Epoch, dir)
-	if len(reused) > 0 {
-		text += fmt.Sprintf(". Only the blocks that differ from the replica are retained: "+
-			"`vmctl vm diverged %s --export %d` on this node gives whole images", name, local.Epoch)
-	}
-	s.host.Journal.Record(events.Warning, "disks-kept", name, text)
+	s.reportKept(local.Epoch, isSuperseded, len(reused) > 0)
 	s.host.Peers.TriggerSync() // the partner lists diverged disks too
 	return nil
+}
+
+// reportKept records that the disks of an epoch were set aside. It warns only if they may have writes that exist nowhere else.
+func (s *Secondary) reportKept(epoch uint64, isSuperseded, hasOnlyDifferences bool) {
+	name := s.guest.Name()
+	severity, reason := events.Warning, "they may contain writes that the new owner never received"
+	if isSuperseded {
+		severity, reason = events.Info, "the new owner has all their writes, and they are a second copy until the replica is complete"
+	}
+
+	text := fmt.Sprintf("retained the diverged disks of %s, epoch %d, in %s: %s", name, epoch, s.divergedDir(epoch), reason)
+	if hasOnlyDifferences {
+		text += fmt.Sprintf(". Only the blocks that differ from the replica are retained: "+
+			"`vmctl vm diverged %s --export %d` on this node gives whole images", name, epoch)
+	}
+	s.host.Journal.Record(severity, "disks-kept", name, text)
 }
 
 // mayHaveInternalSnapshots reports whether a qcow2 image of the guest may hold more than the disk's content.
