@@ -222,7 +222,15 @@ func (o *Operation) checkSurvivesFailover() error {
 		return nil
 	}
 	return model.Errorf(model.Unreachable, "the %s may be undone by a failover: %s", o.record().NounOf(g.Name()), reason).
-		WithHint("`vmctl vm show %s` on its owner shows whether it has taken effect.", g.Name())
+		WithHint("`%s` on its owner shows whether it has taken effect.", commandThatShows(o.record().Kind, g.Name()))
+}
+
+// commandThatShows returns the command that shows the result of an operation.
+func commandThatShows(kind operation.Kind, guest string) string {
+	if kind == operation.Restore {
+		return "vmctl snapshot ls " + guest // it marks the snapshot from which the guest descends
+	}
+	return "vmctl vm show " + guest
 }
 
 // drop removes the operation from the guest's record. If that fails, the recovery finds it there.

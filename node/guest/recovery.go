@@ -210,8 +210,8 @@ func (all *Operations) cleanUpAsFormerOwner(ctx context.Context, disks *RemovedD
 		return
 	}
 	for _, op := range all.takeInterrupted(func(operation.Record) bool { return true }) {
-		text := fmt.Sprintf("%s, and node %s has taken the guest over; `vmctl vm show %s` shows whether it has taken effect",
-			describeInterrupted(op, g.Name()), g.OwnerName(), g.Name())
+		text := fmt.Sprintf("%s, and node %s has taken the guest over; `%s` shows whether it has taken effect",
+			describeInterrupted(op, g.Name()), g.OwnerName(), commandThatShows(op.Kind, g.Name()))
 		all.journal.Record(events.Warning, "operation-interrupted", g.Name(), text)
 		if op.Kind != operation.AddDisk && op.Kind != operation.RemoveDisk {
 			continue
