@@ -14,6 +14,16 @@ import (
 type FreeDiskSpace struct {
 	Node string
 	Free int64 // bytes
+	Owed int64 // the bytes that are not counted as free, because guests need them to overwrite shared blocks
+}
+
+// shortage explains why Free may be less than what df shows.
+func (s FreeDiskSpace) shortage() string {
+	text := fmt.Sprintf("%s has only %v free", s.Node, roundSize(s.Free))
+	if roundSize(s.Owed) > 0 {
+		text += fmt.Sprintf(", beyond the %v that shared blocks may still need", roundSize(s.Owed))
+	}
+	return text
 }
 
 // DiskSpaceDemand pairs a node's free space with the space that a new guest's disks need there.
@@ -30,15 +40,14 @@ func CheckNewDisks(guestName string, needs []DiskSpaceDemand, allowOvercommit bo
 	for _, n := range needs {
 		switch {
 		case n.Required.Initial > n.Free:
-			text := fmt.Sprintf("create %s: its disks need %v immediately, but %s has only %v free",
-				guestName, roundSize(n.Required.Initial), n.Node, roundSize(n.Free))
+			text := fmt.Sprintf("create %s: its disks need %v for their data, but %s", guestName, roundSize(n.Required.Initial), n.shortage())
 			if !allowOvercommit {
 				return result, model.Errorf(model.Unsafe, "%s", text).
 					WithHint("Free some space there, or make the disks smaller. With --force it is attempted anyway.")
 			}
 			result.force(text)
 		case n.Required.Full > n.Free:
-			shortages = append(shortages, fmt.Sprintf("%s has only %v free", n.Node, roundSize(n.Free)))
+			shortages = append(shortages, n.shortage())
 			fullSize = max(fullSize, n.Required.Full)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 // warning.
 func TestCheckNewDisks(t *testing.T) {
 	need := func(node string, free specs.Size, now, full specs.Size) DiskSpaceDemand {
-		return DiskSpaceDemand{FreeDiskSpace{node, int64(free)}, vm.DiskSpaceRequirement{Initial: int64(now), Full: int64(full)}}
+		return DiskSpaceDemand{FreeDiskSpace{Node: node, Free: int64(free)}, vm.DiskSpaceRequirement{Initial: int64(now), Full: int64(full)}}
 	}
 	for name, c := range map[string]struct {
 		needs   []DiskSpaceDemand
@@ -25,7 +25,7 @@ func TestCheckNewDisks(t *testing.T) {
 		"it may grow": {needs: []DiskSpaceDemand{need("a", specs.GiB, 0, 2*specs.GiB)}, warned: "web may grow to 2GiB, but a has only 1GiB free"},
 		"the peer is small": {
 			needs:   []DiskSpaceDemand{need("a", 9*specs.GiB, specs.GiB, 2*specs.GiB), need("b", specs.GiB/2, specs.GiB, 2*specs.GiB)},
-			refused: "need 1GiB immediately, but b has only 512MiB free",
+			refused: "need 1GiB for their data, but b has only 512MiB free",
 		},
 	} {
 		a, err := CheckNewDisks("web", c.needs, false)

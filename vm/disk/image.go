@@ -27,6 +27,8 @@ type Image struct {
 	ReferencedPaths []string
 
 	source SourceImage
+	// isGuestDisk rules out shared blocks, which would undo the preallocation that the other guest may have.
+	isGuestDisk bool
 }
 
 // InspectImage validates an image on this host and every file that it refers to. Those must be in its Scope.
@@ -38,7 +40,10 @@ func InspectImage(ctx context.Context, tool QEMUImg, path string, guestDisks ...
 	if err != nil {
 		return Image{}, fmt.Errorf("image %s: %w", path, err)
 	}
-	return image, nil
+
+	guestDisk, err := FindSameFile(path, guestDisks)
+	image.isGuestDisk = guestDisk != ""
+	return image, err
 }
 
 // resolveInScope finds the files of an image on this host.
@@ -93,7 +98,7 @@ func (i Image) CopyTo(ctx context.Context, tool QEMUImg, options CreateOptions) 
 	options.Size = max(options.Size, i.Size)
 	options.WriteContents = func(ctx context.Context, path string) error {
 		if i.Format == "raw" && options.Format == "raw" && IsLocalFile(ctx, i.source.Path) {
-			return i.copyRaw(ctx, path, !options.Preallocate)
+			return i.copyRaw(ctx, path, !options.Preallocate && !i.isGuestDisk)
 		}
 		return UntrustedImageConverter{Path: tool.Path}.Convert(ctx, i.source, path, options.Format, func(float64) {})
 	}

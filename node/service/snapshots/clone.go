@@ -80,7 +80,14 @@ func (c *Cloner) createClone(ctx context.Context, op *guest.Creation, vmName str
 		}
 		op.Params.Resume, spec.Attachments = &operation.SavedMemory{Key: snap.Key, Name: snap.Name}, snap.Spec.Attachments
 	}
-	v, err := c.creator.CreateGuestFromExactSpec(ctx, spec, options.Force, c.diskWriter(snap, spec, &work, progress))
+	dataSizes := map[string]int64{}
+	for _, d := range snap.Disks {
+		dataSizes[d.Name], err = snap.store.DiskDataSize(ctx, snap.Key, d.Name)
+		if err != nil {
+			return work, snapshotError("clone "+vmName, err)
+		}
+	}
+	v, err := c.creator.CreateCopy(ctx, spec, dataSizes, options.Force, c.diskWriter(snap, spec, &work, progress))
 	if err != nil {
 		return work, snapshotError("clone "+vmName, err)
 	}

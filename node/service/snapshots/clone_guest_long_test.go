@@ -42,7 +42,11 @@ func TestClonesThatShareBlocksDoNotOverbookTheirPool(t *testing.T) {
 	if shared := disk.SharedBytes(t.Context(), viewOf(n, "second").Disks[0].Path); shared != size {
 		t.Errorf("a clone shares %d of %d bytes", shared, size)
 	}
-	n.WantRefusal(clone("third"), api.Unsafe, "pool fast on a has only")
+	n.WantRefusal(clone("third"), api.Unsafe, "that shared blocks may still need")
+
+	clitest.MustRun(n, "vmctl snapshot create web one")
+	_, err = n.Client.CloneSnapshot(t.Context(), "web", "one", api.CloneOptions{Name: "third"}, agenttest.IgnoreProgress)
+	n.WantRefusal(err, api.Unsafe, "pool fast on a has only")
 
 	var info cluster.NodeInfo
 	n.Storage.Advertise(&info)
@@ -64,5 +68,21 @@ func TestPreallocatedDiskSharesNoBlocks(t *testing.T) {
 	clitest.MustRun(n, "vmctl vm clone web copy")
 	if shared := disk.SharedBytes(t.Context(), n.WantData("copy")); shared > 0 {
 		t.Errorf("it shares %d bytes", shared)
+	}
+}
+
+func TestImageThatIsAGuestsDiskSharesNoBlocks(t *testing.T) {
+	needtest.Programs(t, "qemu-img")
+	pool := mountstest.XFS(t)
+	n := agenttest.New(t)
+	n.InstallQEMUImg()
+	clitest.MustRun(n, "vmctl pool add fast dir:"+pool+" --default")
+	clitest.MustRun(n, "vmctl vm create web --memory 64M --disk 1M,format=raw,preallocate=true")
+	original := viewOf(n, "web").Disks[0].Path
+	n.Must(os.WriteFile(original, bytes.Repeat([]byte{1}, 1<<20), 0o600))
+
+	clitest.MustRun(n, "vmctl vm create copy --memory 64M --disk format=raw,image="+original)
+	if shared := disk.SharedBytes(t.Context(), original); shared > 0 {
+		t.Errorf("the preallocated disk shares %d bytes", shared)
 	}
 }

@@ -209,11 +209,14 @@ func (r *Restorer) startRestored(ctx context.Context, g *guest.Guest, timeout ti
 // space that is reserved for running guests. force skips the check.
 func (r *Restorer) checkRestoreSpace(g *guest.Guest, dir string, need int64, force bool) error {
 	free, total, err := disk.FileSystemSpace(dir)
-	if err != nil || force || free-need >= snapshot.ReservedFreeBytes(total) {
+	reserved := snapshot.ReservedFreeBytes(total)
+	if err != nil || force || free-need >= reserved {
 		return err
 	}
-	return api.Errorf(api.Unsafe, "restore %s: the snapshot needs up to %v in addition to the current disks, and node %s has %v free in %s",
-		g.Name(), specs.Size(need)/specs.MiB*specs.MiB, r.Node, specs.Size(free)/specs.MiB*specs.MiB, dir).
+
+	rounded := func(bytes int64) specs.Size { return specs.Size(bytes) / specs.MiB * specs.MiB }
+	return api.Errorf(api.Unsafe, "restore %s: the snapshot needs up to %v in addition to the current disks, and node %s has %v free in %s, "+
+		"of which %v are reserved for running guests", g.Name(), rounded(need), r.Node, rounded(free), dir, rounded(min(reserved, free))).
 		WithHint("Free some space, or use --force to try anyway.")
 }
 
@@ -233,6 +236,9 @@ func (r *Restorer) restore(ctx context.Context, j *revertJob, to diskPlan) error
 		}
 		if err := to.finish(ctx, disk.QEMUImg{Path: r.hardware.Host.QEMUImg}); err != nil {
 			return causeOr(ctx, err)
+		}
+		if err := to.checkRoomForPatches(); err != nil { // before the guest is paused
+			return err
 		}
 		work.Warnings = append(work.Warnings, to.warnings...)
 

@@ -80,8 +80,21 @@ func (r *Restorer) planReversion(ctx context.Context, g *guest.Guest, snap snaps
 
 	snap.Spec = spec
 	to.target, to.resumes = snap, resumes
-	to.changes, to.leaving = describeChanges(now, spec, leaving), leaving
+	to.changes, to.leaving = describeChanges(now, withResizedDisks(snap, now), leaving), leaving
 	return to, nil
+}
+
+// withResizedDisks returns a snapshot's spec with the sizes of the disks that have got one since. A disk from an image has none at first.
+func withResizedDisks(snap snapshot.Snapshot, now specs.Spec) specs.Spec {
+	spec := snap.Spec
+	spec.Disks = slices.Clone(spec.Disks)
+	for i, d := range spec.Disks {
+		hasSizeNow := slices.ContainsFunc(now.Disks, func(o specs.Disk) bool { return o.Name == d.Name && o.Size != 0 })
+		if d.Size == 0 && hasSizeNow {
+			spec.Disks[i].Size = specs.Size(snap.Disks[i].Size)
+		}
+	}
+	return spec
 }
 
 // admit checks a reversion like any other change, and that the guest can start afterwards.

@@ -47,13 +47,16 @@ func completePatches(ctx context.Context, j *revertJob, to diskPlan, final ledge
 			return err
 		}
 	}
+	return to.checkRoomForPatches()
+}
 
-	for _, dir := range to.directories() {
+func (p diskPlan) checkRoomForPatches() error {
+	for _, dir := range p.directories() {
 		free, _, err := disk.FileSystemSpace(dir)
 		if err != nil {
 			return err
 		}
-		err = checkRoomForPatches(dir, free, to.plan.Patches)
+		err = checkRoomForPatches(dir, free, p.plan.Patches)
 		if err != nil {
 			return err
 		}

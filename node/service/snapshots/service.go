@@ -219,7 +219,7 @@ func snapshotError(op string, err error) error {
 			WithHint("With --accept-loss, `vmctl snapshot restore` and `vmctl backup restore` restore what is intact, and list the lost ranges.")
 	case errors.Is(err, repository.ErrFull), errors.Is(err, vm.ErrNoSpace):
 		return api.Errorf(api.Conflict, "%s: %v", op, err).
-			WithHint("Remove snapshots with `vmctl snapshot rm`, or free space on the disk that has the agent's state directory.")
+			WithHint("Free some space there. If that is the state directory, remove snapshots with `vmctl snapshot rm`.")
 	}
 	return api.Errorf(api.Failed, "%s: %v", op, err)
 }
