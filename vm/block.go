@@ -240,12 +240,9 @@ func (d BlockDevice) ensureNBDServer(ctx context.Context, socket string) error {
 // IDs.
 func (d BlockDevice) removeExports(ctx context.Context, match func(id, node string) bool) (ids []string, err error) {
 	for {
-		var exports []struct {
-			ID   string `json:"id"`
-			Node string `json:"node-name"`
-		}
-		if err := d.Monitor.Execute(ctx, "query-block-exports", qmpObject{}, &exports); err != nil {
-			return ids, fmt.Errorf("list the exports of a disk: %w", err)
+		exports, err := d.queryExports(ctx)
+		if err != nil {
+			return ids, err
 		}
 		remaining := false
 		for _, e := range exports {
@@ -267,6 +264,32 @@ func (d BlockDevice) removeExports(ctx context.Context, match func(id, node stri
 			return ids, context.Cause(ctx)
 		}
 	}
+}
+
+// exportInfo is an entry of query-block-exports.
+type exportInfo struct {
+	ID   string `json:"id"`
+	Node string `json:"node-name"`
+}
+
+func (d BlockDevice) queryExports(ctx context.Context) (exports []exportInfo, err error) {
+	err = d.Monitor.Execute(ctx, "query-block-exports", qmpObject{}, &exports)
+	if err != nil {
+		return nil, fmt.Errorf("list the exports of a disk: %w", err)
+	}
+	return exports, nil
+}
+
+// ensureExport adds an export, unless an earlier attempt has left one with its ID.
+func (d BlockDevice) ensureExport(ctx context.Context, export qmpObject) error {
+	exports, err := d.queryExports(ctx)
+	if err != nil {
+		return err
+	}
+	if slices.ContainsFunc(exports, func(e exportInfo) bool { return e.ID == export["id"] }) {
+		return nil
+	}
+	return d.execute(ctx, "block-export-add", export)
 }
 
 // jobInfo is an entry of query-jobs.

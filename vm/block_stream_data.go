@@ -3,7 +3,6 @@ package vm
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"vmctl/store/sparse"
@@ -30,7 +29,7 @@ func (d BlockDevice) copyBackingData(ctx context.Context, node string, stream St
 	name := d.streamJobID()
 	export := qmpObject{"type": "nbd", "id": name, "name": name, "node-name": node, "allocation-depth": true}
 	// The export of an earlier attempt cannot be removed while one of its requests waits for the backing image.
-	if err := d.execute(ctx, "block-export-add", export); err != nil && !strings.Contains(err.Error(), "already in use") {
+	if err := d.ensureExport(ctx, export); err != nil {
 		return err
 	}
 

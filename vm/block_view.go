@@ -275,7 +275,7 @@ func (d BlockDevice) exportView(ctx context.Context, socket string, names PointI
 		if name == names.ChangedBlocks {
 			export["bitmaps"] = []string{ChangedBlocksBitmapName}
 		}
-		if err := d.execute(ctx, "block-export-add", export); err != nil && !strings.Contains(err.Error(), "already in use") {
+		if err := d.ensureExport(ctx, export); err != nil {
 			return fmt.Errorf("export the point-in-time view of a disk: %w", err)
 		}
 	}
