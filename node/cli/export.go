@@ -20,7 +20,7 @@ func exportCommand() *cli.Command {
 			"running, its memory. The guest keeps running.\n" +
 			"\n" +
 			"The file is named FILE.part until it is complete. After a failure or Ctrl-C, run the same\n" +
-			"command again to resume the export.\n" +
+			"command again. It resumes an export in the format vmctl.\n" +
 			"\n" +
 			"The formats of other hypervisors do not include memory: ova holds the whole guest, and qcow2,\n" +
 			"vmdk and vhdx hold a single disk.",
