@@ -5,6 +5,8 @@
 //
 // Invariants:
 //   - A guest is up only while a watch says so. Missing facts make time unknown.
+//   - What a host has observed before its clock was set is dated by the clock that it had afterwards. What it has observed by a clock
+//     that the other hosts dispute is unknown.
 //   - Where hosts disagree, the owner with the higher epoch is right.
 //   - The time after the loss of an owner is downtime only if another host was watching, and a failover or the owner's next boot
 //     has shown that the guest did not continue.

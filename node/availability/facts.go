@@ -45,6 +45,15 @@ type Watch struct {
 	Until int64  `msgpack:"until"`
 	// IsClosed says that the agent has ended the watch itself, so that its guests may have gone on.
 	IsClosed bool `msgpack:"closed,omitempty"`
+
+	// FromUptime and UntilUptime are From and Until by the host's boot clock, which nobody can set.
+	FromUptime  int64 `msgpack:"from_uptime,omitempty"`
+	UntilUptime int64 `msgpack:"until_uptime,omitempty"`
+	// IsEndedByStep says that the host's clock was set, which has ended the watch.
+	IsEndedByStep bool `msgpack:"step,omitempty"`
+	// IsConfirmed and IsDisputed say that another host's clock has agreed with this host's, and that one has not.
+	IsConfirmed bool `msgpack:"confirmed,omitempty"`
+	IsDisputed  bool `msgpack:"disputed,omitempty"`
 }
 
 // Extends reports whether w is a later form of another watch with the same ID.

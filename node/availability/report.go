@@ -91,6 +91,7 @@ type guestFacts struct {
 func Compute(facts Facts, query Query) Report {
 	window := interval{query.Since.Unix(), max(query.Since.Unix(), query.Until.Unix())}
 	report := Report{Since: timeOf(window.from), Until: timeOf(window.until), ResolutionSeconds: Resolution.Seconds(), Guests: []GuestReport{}}
+	facts = withCorrectedTimes(facts)
 	watches := indexWatches(facts.Watches)
 
 	for uuid, g := range groupByGuest(facts) {

@@ -59,9 +59,11 @@ func (o *observer) run(ctx context.Context) {
 }
 
 func (o *observer) tick(ctx context.Context, now int64) {
+	uptime := int64(o.service.Boot.Uptime().Seconds())
 	if now < o.watch.Until || now > o.watch.Until+maxBreak {
+		o.noteStep(now, uptime)
 		o.endWatch()
-		o.watch = availability.Watch{ID: rand.Uint64() | 1, Node: o.service.Node, Boot: o.service.Boot.ID(), From: now}
+		o.watch = availability.Watch{ID: rand.Uint64() | 1, Node: o.service.Node, Boot: o.service.Boot.ID(), From: now, FromUptime: uptime}
 	}
 
 	entries := o.look(ctx, now)
@@ -73,8 +75,37 @@ func (o *observer) tick(ctx context.Context, now int64) {
 		return
 	}
 
-	o.watch.Until = now
+	o.watch.Until, o.watch.UntilUptime = now, uptime
+	agreeing, differing := o.service.compareClocks(now)
+	o.watch.IsConfirmed = o.watch.IsConfirmed || len(agreeing) > 0
+	o.watch.IsDisputed = o.watch.IsDisputed || len(differing) > 0
 	o.service.advanceWatch(o.service.Node, o.watch)
+}
+
+// noteStep marks a watch that ends because the clock was set.
+func (o *observer) noteStep(now, uptime int64) {
+	if o.watch.ID != 0 && o.watch.WasClockSetBefore(now, uptime) {
+		o.watch.IsEndedByStep = true
+		o.service.advanceWatch(o.service.Node, o.watch)
+	}
+}
+
+// maxClockDifference is by how many seconds two hosts' clocks may differ, including the delay of a message, and still agree.
+const maxClockDifference = 30
+
+// compareClocks sorts the other nodes that are watching by whether their latest look was at about this host's time.
+func (s *Service) compareClocks(now int64) (agreeing, differing []string) {
+	for _, watch := range s.watchesInProgress() {
+		switch {
+		case watch.Node == s.Node:
+		case max(now-watch.Until, watch.Until-now) <= maxClockDifference:
+			agreeing = append(agreeing, watch.Node)
+		default:
+			differing = append(differing, watch.Node)
+		}
+	}
+	slices.Sort(differing)
+	return agreeing, differing
 }
 
 // endWatch makes the next look store every guest's state again.

@@ -76,6 +76,11 @@ func (s *Service) warnings() (list []string) {
 		}
 	}
 
+	_, differing := s.compareClocks(time.Now().Unix())
+	for _, node := range differing {
+		list = append(list, fmt.Sprintf("the clocks of nodes %s and %s differ, so time may be unknown until you set the wrong one", s.Node, node))
+	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.failure != nil {

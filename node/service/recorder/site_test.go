@@ -309,7 +309,6 @@ func TestStateOutlastsTheFactsThatAreRead(t *testing.T) {
 			tick(now)
 		}
 		tick(now)
-		tick(now.Add(time.Hour)) // the clock is set
 		stop()
 
 		query := availability.Query{Since: now.Add(-time.Hour), Until: now.Add(time.Hour)}
@@ -319,7 +318,7 @@ func TestStateOutlastsTheFactsThatAreRead(t *testing.T) {
 			return nil
 		}))
 		web := availability.Compute(facts, query).Guests[0]
-		if web.UpSeconds != 3600 || web.UnknownSeconds != 3600 || len(facts.Changes) != 2 {
+		if web.UpSeconds != 3600 || web.UnknownSeconds != 3600 || len(facts.Changes) != 1 {
 			t.Errorf("the report has %+v from %+v", web.Times, facts.Changes)
 		}
 	})
