@@ -150,9 +150,6 @@ func (c *Client) open(ctx context.Context, method, path string, body io.Reader, 
 	if err := json.NewDecoder(io.LimitReader(response.Body, maxBody)).Decode(&failure); err != nil || failure.Error == nil {
 		return nil, Errorf(Failed, "the agent answered %s", response.Status)
 	}
-	if unknown := UnknownCallError(request); failure.Error.Message == unknown.Message { // release 0.5.0 gives neither a hint nor a cause
-		return nil, unknown
-	}
 	return nil, failure.Error
 }
 

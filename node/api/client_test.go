@@ -71,7 +71,7 @@ func TestStuckAgent(t *testing.T) {
 func TestUnknownCallSaysThatTheAgentIsOlder(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusNotFound)
-		_ = json.NewEncoder(w).Encode(map[string]*Error{"error": Errorf(NotFound, "unknown API call: %s %s", r.Method, r.URL.Path)}) // as 0.5.0 does
+		_ = json.NewEncoder(w).Encode(map[string]*Error{"error": Errorf(NotFound, "in any words")}) // 0.5.0 gives no hint
 	}))
 	defer server.Close()
 	client := NewClientWithDialer("agent", func(ctx context.Context, _ string) (net.Conn, error) {

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"net/http"
 	"net/url"
@@ -75,5 +76,8 @@ func (c *Client) Report(ctx context.Context, query availability.Query) (report a
 		values.Set("until", query.Until.Format(time.RFC3339))
 	}
 	err = c.call(ctx, http.MethodGet, "/v1/report?"+values.Encode(), nil, &report)
+	if refusal, ok := errors.AsType[*Error](err); ok && refusal.Code == NotFound && refusal.Hint == "" { // only the route can be missing
+		return report, refusal.WithHint("The agent is older than this command. Upgrade its host; `vmctl node ls` shows the versions.")
+	}
 	return report, err
 }
