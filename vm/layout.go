@@ -29,10 +29,13 @@ type Layout struct {
 // maxSocketPath is the maximum length of a unix socket path, including the terminating NUL.
 const maxSocketPath = 104
 
+// GuestsDir returns the directory that holds each guest's state directory. It may be the mount point of another drive.
+func GuestsDir(stateDir string) string { return filepath.Join(stateDir, "guests") }
+
 // NewLayout returns the layout of the guest with the given UUID.
 func NewLayout(stateDir, runtimeDir, ramDir, uuid string) Layout {
 	return Layout{
-		State:   filepath.Join(stateDir, "guests", uuid),
+		State:   filepath.Join(GuestsDir(stateDir), uuid),
 		Runtime: filepath.Join(runtimeDir, "g", uuid[:min(8, len(uuid))]),
 		RAMFile: filepath.Join(ramDir, uuid+".ram"),
 	}

@@ -20,7 +20,7 @@ var (
 	// hostBoundCommands change the host that serves them, so another host of a remote must not stand in.
 	hostBoundCommands = []string{
 		"node maintenance", "node shutdown", "pool add", "pool rm", "cluster init", "cluster join", "cluster leave", "ha promote", "vm register",
-		"pool detach", "console enable", "console disable", "image rm", "export",
+		"pool detach", "pool drain", "console enable", "console disable", "image rm", "export",
 	}
 )
 

@@ -151,6 +151,7 @@ var examples = map[string][]string{
 		"vmctl vm create till --disk 20G,pool=fast,replica-pool=nas --protection resume",
 	},
 	"pool detach": {"vmctl pool detach fast"},
+	"pool drain":  {"vmctl pool drain local fast"},
 	"pool ls":     {"vmctl pool ls"},
 	"pool rm":     {"vmctl pool rm fast"},
 

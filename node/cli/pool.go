@@ -37,9 +37,10 @@ func poolCommand() *cli.Command {
 		&cli.Command{
 			Name: "detach", Usage: "close this host's replicas in a pool, so that its drive can be replaced", ArgsUsage: "NAME",
 			Description: "First run 'vmctl node maintenance on'. The guests whose replicas are in the pool are unprotected\n" +
-				"until you add it again.",
+				"until you add it again. The pool 'local' needs a drive of its own, at 'guests' in the state directory.",
 			Action: poolDetach,
 		},
+		poolDrainCommand(),
 		&cli.Command{Name: "ls", Usage: "list the pools of all nodes, with their free space", Action: poolList},
 		&cli.Command{Name: "rm", Usage: "remove this host's mapping of a pool that holds no disk", ArgsUsage: "NAME", Action: poolRemove},
 	)

@@ -238,7 +238,7 @@ func TestNoAgent(t *testing.T) {
 		"export": {"web", "web.vmctl"}, "vm cdrom": {"web", "eject"}, "backup target rekey": {"nas", "--key-file", "doc.go"},
 		"vm set": {"web", "--cpus", "2"}, "vm disk resize": {"web", "disk0", "+1G"}, "vm disk move": {"web", "disk0", "/srv"},
 		"node maintenance": {"on"}, "ha timing": {"1s"}, "upgrade start": {"--system"},
-		"pool add": {"fast", "dir:/srv/fast"}, "vm disk add": {"web", "1G"}, "vm disk rm": {"web", "disk1"},
+		"pool add": {"fast", "dir:/srv/fast"}, "pool drain": {"local", "fast"}, "vm disk add": {"web", "1G"}, "vm disk rm": {"web", "disk1"},
 		"vm nic add": {"web", "bridge=br0"}, "vm nic rm": {"web", "0"}, "vm nic set": {"web", "0", "vlan=21"},
 		"dr site add": {"hq", "https://hq:7443", "--token", "T", "--system-ca"}, "dr move": {"web", "--to", "hq"},
 		"vm exec": {"web", "true"}, "vm rename": {"web", "shop"}, "vm clone": {"web", "shop"}, "image upload": {"doc.go"},

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 
 	"vmctl/node/records"
 	"vmctl/node/state"
+	"vmctl/vm/disk"
 )
 
 // ClusterMembership names this node's cluster and, in a pair, its peer, for the metadata files
@@ -43,6 +45,25 @@ func (a *Manager) WriteGuestMetadataFiles(membership ClusterMembership) {
 			g.Log.Warn("cannot record the mounts of the guest's disks", "error", err)
 		}
 	}
+}
+
+// DistrustDirectory makes this node forget what it has written into the guest's directory, whose drive was away and may be new.
+func (g *Guest) DistrustDirectory() error {
+	err := os.MkdirAll(g.Layout.State, 0o700)
+	if err != nil {
+		return err
+	}
+
+	forgetLabel := func(state.State) error {
+		g.Metadata.lastMetadata = metadataInputs{membership: g.Metadata.lastMetadata.membership}
+		return nil
+	}
+	return errors.Join(
+		disk.SyncDirectory(filepath.Dir(g.Layout.State)),
+		g.Ledger().InvalidateStored("the drive of the guest's directory was detached"),
+		g.WithRecordWritesBlocked(forgetLabel),
+		g.RecordDiskMounts(),
+	)
 }
 
 func (mf *MetadataFile) recordMounts() error {

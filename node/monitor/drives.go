@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"vmctl/node/drives"
+	"vmctl/node/pool"
 	"vmctl/node/task"
 	"vmctl/vm/wait"
 )
@@ -22,6 +23,9 @@ const (
 	firstSMARTCheck    = time.Minute
 	smartCheckInterval = 30 * time.Minute
 )
+
+// replacementAdvice holds for any pool, because SMART does not say which are on a drive.
+var replacementAdvice = pool.DrainAdvice("POOL") + " `vmctl pool ls` lists the pools. " + pool.DatabaseAdvice
 
 func (m *Monitor) watchArrays(ctx context.Context) {
 	task.Every(ctx, raidCheckInterval, func() {
@@ -44,7 +48,7 @@ func (m *Monitor) watchDrives(ctx context.Context) {
 			return
 		}
 
-		m.Alarms.RaiseOrClear(alarmDriveFailing, "", len(problems) > 0, strings.Join(problems, "; ")+"; drain this node and replace the drive")
+		m.Alarms.RaiseOrClear(alarmDriveFailing, "", len(problems) > 0, strings.Join(problems, "; ")+". "+replacementAdvice)
 		if slices.Equal(smart.Inventory, stored) {
 			continue
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"vmctl/node/events"
+	"vmctl/node/pool"
 	"vmctl/node/task"
 	"vmctl/vm/disk"
 	"vmctl/vm/logfile"
@@ -90,7 +91,7 @@ func spaceShortage(space disk.DirSpace, owed int64, wasLow bool) string {
 // diskDirectories returns the directories that hold guest disks:
 // the state directory and the directories of disks stored elsewhere.
 func (m *Monitor) diskDirectories() []string {
-	dirs := []string{m.StateDir}
+	dirs := []string{m.StateDir, pool.LocalDir(m.StateDir)}
 	for _, g := range m.Guests.List() {
 		for _, d := range g.State().LocalState().DiskFiles() {
 			if !disk.IsHostDevice(d.Path) {
@@ -113,7 +114,7 @@ func (m *Monitor) watchPools(ctx context.Context) {
 	for last := ""; ctx.Err() == nil; wait.Sleep(ctx, poolCheckInterval) {
 		var problems []string
 		for _, s := range m.pools.Refresh(ctx) {
-			if s.Problem != "" && s.Name != specs.LocalPool { // the lease core reports a failed state directory
+			if s.Problem != "" && !m.holdsDatabase(ctx, s.Name) { // the lease core reports a failed database
 				problems = append(problems, fmt.Sprintf("pool %s is unavailable: %s", s.Name, s.Problem))
 			}
 		}
@@ -126,6 +127,14 @@ func (m *Monitor) watchPools(ctx context.Context) {
 			m.Peers.TriggerSync()
 		}
 	}
+}
+
+func (m *Monitor) holdsDatabase(ctx context.Context, name string) bool {
+	if name != specs.LocalPool || m.pools.IsDetached(name) {
+		return false
+	}
+	own, err := pool.OwnMountOfLocal(ctx, m.StateDir)
+	return err == nil && own == ""
 }
 
 // deleteDeferredDisks deletes the disks that wait for their pool, until ctx is done.

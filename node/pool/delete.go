@@ -11,6 +11,7 @@ import (
 
 	"vmctl/node/replication/checkpoint"
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // deferredDeletion is a disk whose pool was unavailable when the disk was to be deleted. It is stored
@@ -22,6 +23,10 @@ type deferredDeletion struct {
 // Unreachable returns why the storage of a disk file cannot be used now, or "". Such a file looks
 // missing although it exists.
 func (m *Manager) Unreachable(ctx context.Context, path string) string {
+	if m.IsDetached(specs.LocalPool) && m.Of(path) == specs.LocalPool {
+		return m.ProblemAt(ctx, path)
+	}
+
 	if name, pool := m.definitionOf(path); name != "" {
 		if problem := m.check(ctx, name, pool).Problem; problem != "" {
 			return fmt.Sprintf("pool %s is unavailable: %s", name, problem)

@@ -2,6 +2,7 @@ package pool
 
 import (
 	"cmp"
+	"context"
 
 	"vmctl/node/model"
 	"vmctl/vm/specs"
@@ -13,24 +14,46 @@ func detachedProblem(name string, pool definition) string {
 }
 
 // Detach makes a pool unavailable until it is added again, so that its storage can be unmounted. It changes nothing on the storage.
-func (m *Manager) Detach(name string) error {
+// checkUnused runs once the pool is known to be of a kind that can be detached.
+func (m *Manager) Detach(ctx context.Context, name string, checkUnused func() error) error {
 	m.changeMu.Lock()
 	defer m.changeMu.Unlock()
+	if name == specs.LocalPool {
+		return m.detachLocal(ctx, checkUnused)
+	}
 
 	pools, _ := m.current()
 	pool, exists := pools[name]
 	switch {
-	case name == specs.LocalPool:
-		return model.Errorf(model.Usage, "detach pool %s: it is the state directory, without which the agent cannot run", name).
-			WithHint("To replace its drive, run `vmctl node shutdown`, and copy the directory.")
 	case !exists:
 		return m.unknown(name)
 	case pool.Shared:
 		return model.Errorf(model.Usage, "detach pool %s: it is shared, so this node keeps no replicas open in it", name)
 	}
+	err := checkUnused()
+	if err != nil {
+		return err
+	}
 
 	pool.IsDetached, pool.Mountpoint = true, cmp.Or(pool.Mountpoint, mountpointOf(pool))
-	err := m.definitions.Set(name, &pool)
+	err = m.definitions.Set(name, &pool)
+	if err != nil {
+		return err
+	}
+	return m.load()
+}
+
+func (m *Manager) detachLocal(ctx context.Context, checkUnused func() error) error {
+	point, err := m.mountToDetach(ctx)
+	if err != nil {
+		return err
+	}
+	err = checkUnused()
+	if err != nil {
+		return err
+	}
+
+	err = m.detachedMounts.Set(specs.LocalPool, &point)
 	if err != nil {
 		return err
 	}
@@ -39,6 +62,10 @@ func (m *Manager) Detach(name string) error {
 
 // IsDetached reports whether Detach is in effect for a pool.
 func (m *Manager) IsDetached(name string) bool {
+	if m != nil && name == specs.LocalPool {
+		return m.localDefinition().IsDetached
+	}
+
 	pools, _ := m.current()
 	return pools[name].IsDetached
 }

@@ -22,6 +22,10 @@ func checkStillMounted(name string, existing, next definition) error {
 	if existing.Path != next.Path || now == "" || len(now) >= len(existing.Mountpoint) { // both lead to the same path
 		return nil
 	}
-	return model.Errorf(model.Conflict, "add pool %s: nothing is mounted at %s, where its drive was", name, existing.Mountpoint).
-		WithHint("Mount the new drive there. To keep the pool on the file system of %s instead, add --force.", now)
+	return errNotMounted(name, existing.Mountpoint, now)
+}
+
+func errNotMounted(name, point, below string) error {
+	return model.Errorf(model.Conflict, "add pool %s: nothing is mounted at %s, where its drive was", name, point).
+		WithHint("Mount the new drive there. To keep the pool on the file system of %s instead, add --force.", below)
 }

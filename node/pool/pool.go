@@ -60,17 +60,19 @@ type Manager struct {
 	definitions    records.Settings[definition]
 	defaults       records.Settings[string]
 	deferred       records.Settings[deferredDeletion]
+	detachedMounts records.Settings[string] // only specs.LocalPool, which has no definition
 	onLeft         func(text string)
 
 	isStateEncrypted atomic.Pointer[bool] // as of the last check that has succeeded
 
 	changeMu sync.Mutex // serializes the changes of pools
 
-	mu          sync.Mutex
-	pools       map[string]definition // replaced, never modified
-	defaultName string
-	sharedDirs  map[string]string // replaced, never modified
-	statuses    Statuses          // from the last check; replaced, never modified
+	mu            sync.Mutex
+	pools         map[string]definition // replaced, never modified
+	defaultName   string
+	detachedMount string            // of specs.LocalPool, or "" unless that is detached
+	sharedDirs    map[string]string // replaced, never modified
+	statuses      Statuses          // from the last check; replaced, never modified
 }
 
 // Open loads the pools of a node, and completes their interrupted moves, so it must precede the loading of the guests. It
@@ -78,9 +80,10 @@ type Manager struct {
 func Open(db *store.DB, node, stateDir string, onLeft func(text string)) (*Manager, error) {
 	m := &Manager{
 		node: node, stateDir: stateDir, db: db, onLeft: onLeft,
-		definitions: records.NewLocalSettings[definition](db, "pool"),
-		defaults:    records.NewLocalSettings[string](db, "default-pool"),
-		deferred:    records.NewLocalSettings[deferredDeletion](db, "deferred-deletion"),
+		definitions:    records.NewLocalSettings[definition](db, "pool"),
+		defaults:       records.NewLocalSettings[string](db, "default-pool"),
+		deferred:       records.NewLocalSettings[deferredDeletion](db, "deferred-deletion"),
+		detachedMounts: records.NewLocalSettings[string](db, "detached-mount"),
 	}
 	if err := m.load(); err != nil {
 		return m, err
@@ -96,12 +99,14 @@ func Open(db *store.DB, node, stateDir string, onLeft func(text string)) (*Manag
 func (m *Manager) load() error {
 	pools, err := m.definitions.All()
 	defaults, defaultsErr := m.defaults.All()
-	if err = errors.Join(err, defaultsErr); err != nil {
+	detached, detachedErr := m.detachedMounts.All()
+	if err = errors.Join(err, defaultsErr, detachedErr); err != nil {
 		return fmt.Errorf("load the storage pools: %w", err)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.pools, m.defaultName, m.sharedDirs = pools, "", map[string]string{}
+	m.detachedMount = detached[specs.LocalPool]
 	for name, pool := range pools {
 		if pool.Shared {
 			m.sharedDirs[name] = m.storage(pool).dir()
@@ -170,12 +175,12 @@ func (m *Manager) Has(name string) bool {
 // name selects the default pool. Dir returns "" for specs.LocalPool, whose files are in each guest's own
 // directory.
 func (m *Manager) Dir(ctx context.Context, name string) (string, error) {
-	if name = m.OrDefault(name); name == specs.LocalPool {
+	if name = m.OrDefault(name); name == specs.LocalPool && !m.IsDetached(name) {
 		return "", nil
 	}
 	pools, _ := m.current()
 	pool, exists := pools[name]
-	if !exists {
+	if !exists && name != specs.LocalPool {
 		return "", m.unknown(name)
 	}
 	if problem := m.check(ctx, name, pool).Problem; problem != "" {
@@ -201,7 +206,7 @@ func (m *Manager) Of(path string) string {
 			return name
 		}
 	}
-	if m != nil && strings.HasPrefix(path, filepath.Join(m.stateDir, "guests")+"/") {
+	if m != nil && strings.HasPrefix(path, vm.GuestsDir(m.stateDir)+"/") {
 		return specs.LocalPool
 	}
 	return ""
@@ -362,7 +367,7 @@ func (m *Manager) checkAddable(pools map[string]definition, name string, pool de
 		return errors.New("that is the name of the built-in pool in the state directory")
 	case len(pools) >= MaxPools:
 		return fmt.Errorf("the limit of %d pools is reached", MaxPools)
-	case strings.HasPrefix(pool.Path+"/", filepath.Join(m.stateDir, "guests")+"/"):
+	case strings.HasPrefix(pool.Path+"/", vm.GuestsDir(m.stateDir)+"/"):
 		return fmt.Errorf("%s is managed by vmctl", pool.Path)
 	}
 	return nil

@@ -111,6 +111,9 @@ func (m *Manager) ProblemAt(ctx context.Context, path string) string {
 }
 
 func (m *Manager) check(ctx context.Context, name string, pool definition) Status {
+	if name == specs.LocalPool {
+		pool = m.localDefinition()
+	}
 	if pool.IsDetached {
 		return Status{Name: name, Location: pool.location(), ID: pool.ID, Problem: detachedProblem(name, pool)}
 	}
@@ -119,12 +122,15 @@ func (m *Manager) check(ctx context.Context, name string, pool definition) Statu
 	defer cancel()
 	storage := m.storage(pool)
 	if name == specs.LocalPool {
-		pool.Path, storage = m.stateDir, directory{path: m.stateDir}
+		storage = directory{path: LocalDir(m.stateDir)}
 	}
 	status, err := disk.WithinDeadline(ctx, storage.dir(), func() (Status, error) {
 		status, err := storage.inspect(ctx, pool.ID)
 		if err == nil && m.IsEncryptedAt != nil {
 			status.IsEncrypted = m.IsEncryptedAt(strings.TrimPrefix(pool.location(), "dir:"))
+		}
+		if status.IsEncrypted && name == specs.LocalPool { // the guests' directories may be on another drive
+			status.IsEncrypted = m.IsEncryptedAt(storage.dir())
 		}
 		if err == nil && name == specs.LocalPool {
 			m.isStateEncrypted.Store(new(status.IsEncrypted))

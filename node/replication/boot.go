@@ -131,6 +131,9 @@ func (h *Service) serveBoot(ctx context.Context, conn *wire.Conn, hello wire.Hel
 		if now := s.guest.State(); now.IsOwner() || now.Record().NeedsNoReplica || len(offered) > maxBootFiles {
 			return nil, refuse(model.Conflict, "this node does not need these boot files")
 		}
+		if detached := s.detachedDirectory(); detached != "" {
+			return nil, refuse(model.Conflict, "%s", detached)
+		}
 		if err := s.checkMayStoreFiles(ctx, hello.Node); err != nil {
 			return nil, err
 		}

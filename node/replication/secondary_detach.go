@@ -8,10 +8,23 @@ import (
 
 	"vmctl/node/model"
 	"vmctl/node/state"
+	"vmctl/vm/specs"
 )
 
-// detachedDisk describes a disk whose pool is detached, or returns "".
+// detachedDirectory says that the pool of the guest's own directory is detached, or returns "".
+func (s *Secondary) detachedDirectory() string {
+	if !s.host.Pools.IsDetached(specs.LocalPool) {
+		return ""
+	}
+	return fmt.Sprintf("pool %s is detached on node %s", specs.LocalPool, s.guest.NodeName())
+}
+
+// detachedDisk describes a detached pool that the replica needs, or returns "".
 func (s *Secondary) detachedDisk() string {
+	if detached := s.detachedDirectory(); detached != "" {
+		return detached
+	}
+
 	local := s.guest.State().LocalState()
 	for _, d := range slices.Concat(local.Relocated, local.FormerLocations) {
 		if name := s.host.Pools.Of(d.Path); s.host.Pools.IsDetached(name) {

@@ -107,6 +107,9 @@ func (s *Secondary) isCopyUnneeded() bool {
 	if !now.Record().NeedsNoReplica && !isElsewhere || now.IsOwner() || now.Owner() == "" || now.IsRunning() || now.Record().Epoch != now.Epoch() {
 		return false
 	}
+	if s.detachedDirectory() != "" { // its files would return with the drive, and belong to nobody
+		return false
+	}
 	if now.LocalState().HasDisks() {
 		return true
 	}

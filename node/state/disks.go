@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/replication/ledger"
 	"vmctl/vm"
@@ -366,8 +367,16 @@ func (g *Guest) pathToKeep(label string, file vm.DiskFile) (path string, err err
 }
 
 func (g *Guest) pathInRemovedDir(label, extension string) (string, error) {
-	stateDir := filepath.Dir(filepath.Dir(g.Layout.State))
-	dir := filepath.Join(stateDir, "removed")
-	err := errors.Join(os.MkdirAll(dir, 0o700), disk.SyncDirectory(stateDir))
+	parent := filepath.Dir(filepath.Dir(g.Layout.State))
+	ownMount, err := pool.OwnMountOfLocal(context.Background(), parent)
+	if err != nil {
+		return "", err
+	}
+	if ownMount != "" { // a rename cannot leave its mount
+		parent = vm.GuestsDir(parent)
+	}
+
+	dir := filepath.Join(parent, "removed")
+	err = errors.Join(os.MkdirAll(dir, 0o700), disk.SyncDirectory(parent))
 	return vm.UnusedDiskPath(dir, g.Name()+"-"+label, extension), err
 }

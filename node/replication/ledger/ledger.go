@@ -158,6 +158,14 @@ func (l *Ledger) Invalidate(reason string) error {
 	return l.update(func() bool { l.reset(reason); return true })
 }
 
+// InvalidateStored is Invalidate for a directory that may hold a ledger file which this Ledger has neither read nor written.
+func (l *Ledger) InvalidateStored(reason string) error {
+	l.saveMu.Lock()
+	l.stored = true
+	l.saveMu.Unlock()
+	return l.Invalidate(reason)
+}
+
 // Discard deletes the ledger, before its images are deleted or set aside.
 func (l *Ledger) Discard() error {
 	return l.update(func() bool { l.reset(""); l.forgetAlterations(); return true })

@@ -176,7 +176,8 @@ func (s *Service) ReplicaSpace(node, name string) (space admission.FreeDiskSpace
 	info, _ := s.Peers.InfoOf(node)
 	status, mapped := info.Pools.FindForReplica(name)
 	switch {
-	case status.Name == specs.LocalPool || !mapped && (name == "" || name == specs.LocalPool): // a node that has not reported its pools has its state directory
+	case status.Name == specs.LocalPool && status.Problem == "",
+		!mapped && (name == "" || name == specs.LocalPool): // a node that has not reported its pools has its state directory
 		return admission.FreeDiskSpace{Node: node, Free: info.FreeDiskBytes}, specs.LocalPool, nil
 	case !mapped:
 		return space, name, api.Errorf(api.NotFound, "node %s has no pool %q for its copy of the disk", node, name).
@@ -199,6 +200,11 @@ func PoolLabel(name, node string) string {
 
 // localDemands returns what the new disks of a spec need in each of this host's pools.
 func (s *Service) localDemands(ctx context.Context, spec specs.Spec, images vm.SourceImages) (needs []admission.DiskSpaceDemand, err error) {
+	_, err = s.pools.Dir(ctx, specs.LocalPool) // every guest has its directory there
+	if err != nil {
+		return nil, err
+	}
+
 	groups := groupDisks(spec, s.PoolOfNewDisk)
 	for _, name := range slices.Sorted(maps.Keys(groups)) {
 		dir, err := s.pools.Dir(ctx, name)
@@ -210,11 +216,10 @@ func (s *Service) localDemands(ctx context.Context, spec specs.Spec, images vm.S
 				return nil, api.Errorf(api.Usage, "disk %s: the disks of pool %s are raw and thin; leave out format and preallocate", d.Name, name)
 			}
 		}
-		dir = cmp.Or(dir, s.StateDir)
-		if err := images.CheckFileSizeLimit(groups[name], pool.ExistingFile(name, dir)); err != nil {
+		if err := images.CheckFileSizeLimit(groups[name], pool.ExistingFile(name, cmp.Or(dir, s.StateDir))); err != nil {
 			return nil, service.SpecError(err)
 		}
-		free, err := s.Space.UnreservedBytes(dir)
+		free, err := s.Space.UnreservedBytes(cmp.Or(dir, pool.LocalDir(s.StateDir)))
 		if err != nil {
 			return nil, err
 		}
@@ -266,7 +271,7 @@ func (s *Service) ReserveNewDisks(spec specs.Spec, images vm.SourceImages, layou
 		}
 		releases = append(releases, s.Space.Reserve(filepath.Dir(file.Path), required.Initial, func() int64 { return WrittenBytes(file.Path) }))
 	}
-	releases = append(releases, s.Space.Reserve(s.StateDir, inStateDir, func() int64 { return dirUsage(layout.StagingStateDir()) }))
+	releases = append(releases, s.Space.Reserve(pool.LocalDir(s.StateDir), inStateDir, func() int64 { return dirUsage(layout.StagingStateDir()) }))
 	return inStateDir, func() {
 		for _, release := range releases {
 			release()

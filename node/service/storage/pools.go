@@ -87,6 +87,10 @@ func (s *Service) AddPool(ctx context.Context, options api.PoolOptions) (api.Poo
 		}
 	}
 
+	if options.Name == specs.LocalPool && s.pools.IsDetached(options.Name) && !options.DryRun {
+		return s.attachLocal(ctx, options)
+	}
+
 	warnings, err := s.checkSharedPoolAddable(ctx, options)
 	if err != nil {
 		return api.Pool{}, err

@@ -12,6 +12,7 @@ import (
 
 	"vmctl/node/admission"
 	"vmctl/node/guest"
+	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/node/service"
 	"vmctl/vm/disk"
@@ -39,20 +40,22 @@ func (s *SpaceTracker) UnreservedBytes(path string) (int64, error) {
 	return max(left-owed, 0), err
 }
 
-// advertisedBytes is UnreservedBytes for the state directory, without reading any disk.
+// advertisedBytes is UnreservedBytes for specs.LocalPool, without reading any disk.
 func (s *SpaceTracker) advertisedBytes() (int64, error) {
-	left, _, err := s.unreserved(s.base.StateDir)
-	return max(left-s.base.Guests.OwedBytes(s.base.StateDir), 0), err
+	dir := pool.LocalDir(s.base.StateDir)
+	left, _, err := s.unreserved(dir)
+	return max(left-s.base.Guests.OwedBytes(dir), 0), err
 }
 
-// OvercommittedBytes returns by how many bytes the reservations exceed the space that is left for them in the state
-// directory.
+// OvercommittedBytes returns by how many bytes the reservations exceed the space that is left for them in
+// specs.LocalPool.
 func (s *SpaceTracker) OvercommittedBytes() int64 {
-	left, reserved, err := s.unreserved(s.base.StateDir)
+	dir := pool.LocalDir(s.base.StateDir)
+	left, reserved, err := s.unreserved(dir)
 	if err != nil {
 		return 0
 	}
-	short := s.base.Guests.OwedBytes(s.base.StateDir) - left
+	short := s.base.Guests.OwedBytes(dir) - left
 	return min(max(short, 0), reserved)
 }
 
@@ -87,7 +90,7 @@ func (s *SpaceTracker) reservationsOn(path string) (list []admission.DiskReserva
 			list = append(list, admission.DiskReservation{Bytes: reservation.bytes, Used: reservation.used()})
 		}
 	}
-	if !sameFileSystem(s.base.StateDir, path) {
+	if !sameFileSystem(pool.LocalDir(s.base.StateDir), path) {
 		return list
 	}
 	for _, g := range s.base.Guests.ListInvolved() {
