@@ -84,6 +84,7 @@ func Routes() []Route {
 		{"DELETE /v1/witness", Administer, "remove the witness", "", returnsJSON((*Backend).removeWitness)},
 
 		// Web console and accounts
+		{"GET /v1/console", Administer, "show how this node serves the web console", "", returnsJSON((*Backend).showWebConsole)},
 		{"PUT /v1/console", Administer, "enable the web console; the response has a login link", "", exchangesJSON((*Backend).enableWebConsole)},
 		{"DELETE /v1/console", Administer, "disable the web console", "", returnsJSON((*Backend).disableWebConsole)},
 		{"GET /v1/accounts", Administer, "list users and tokens", "", returnsJSON((*Backend).listAccounts)},

@@ -235,6 +235,8 @@ type AccessManager interface {
 	Enable(ctx context.Context, options ConsoleOptions) (ConsoleLink, error)
 	// Disable stops the web console and ends all sessions.
 	Disable(ctx context.Context) error
+	// ConsoleSettings returns how this node is to serve the web console.
+	ConsoleSettings() (ConsoleSettings, error)
 	// Accounts lists the users and tokens.
 	Accounts() ([]Account, error)
 	// SetAccount creates an account, or replaces the account with the same name.

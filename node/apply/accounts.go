@@ -19,6 +19,7 @@ type accountDocument struct {
 	Expires      string `yaml:"expires"` // in RFC 3339
 	PasswordFile string `yaml:"password_file"`
 	TokenFile    string `yaml:"token_file"` // receives a new token
+	TOTP         bool   `yaml:"totp"`       // the user should have a second factor, which no file can give
 }
 
 // ssoDocument describes single sign-on. Only the client secret stays if it is omitted.
@@ -66,6 +67,9 @@ func (p *planner) planAccounts(ctx context.Context, desired *Desired) error {
 			continue
 		}
 		p.planAccount(d, current, exists)
+		if d.TOTP && !current.TOTP && !d.absent() {
+			p.warn(d.Header, "it has no second factor here; add one with `vmctl console user %s --totp`", d.Name)
+		}
 	}
 	return nil
 }

@@ -36,7 +36,7 @@ type Secrets struct {
 
 var notCovered = []string{
 	"disk contents, images, snapshots, attached snapshots, and which guests run",
-	"hosts, witnesses, each host's web console, and its vmctl.yaml apart from notifications and thresholds",
+	"the hosts, their certificates, and their vmctl.yaml apart from notifications and thresholds",
 }
 
 type dumper struct {
@@ -67,6 +67,7 @@ func NewDump(ctx context.Context, agent *api.Client) (*Dump, error) {
 	}
 	for _, part := range []func(context.Context) error{
 		d.addPools, d.addDevices, d.addGuests, d.addBackups, d.addDR, d.addServices, d.addMonitoring, d.addAccounts, d.addSSO, d.addCluster,
+		d.addWitness, d.addConsoles,
 	} {
 		err := part(ctx)
 		if err != nil {

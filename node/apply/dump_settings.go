@@ -68,7 +68,7 @@ func (d *dumper) addServices(ctx context.Context) error {
 func (d *dumper) addAccounts(ctx context.Context) error {
 	accounts, err := api.AccessClient{Client: d.agent}.Accounts(ctx)
 	for _, account := range accounts {
-		document := accountDocument{Name: account.Name, Role: web.RoleDisplayName(account.Role), Expires: expiryText(account)}
+		document := accountDocument{Name: account.Name, Role: web.RoleDisplayName(account.Role), Expires: expiryText(account), TOTP: account.TOTP}
 		document.Header = Header{Kind: kindToken, NeedsSecrets: []string{secretTokenFile}}
 		if account.User {
 			document.Header = Header{Kind: kindUser, NeedsSecrets: []string{secretPasswordFile}}

@@ -40,7 +40,9 @@ func useFilledSite(t *testing.T, guests ...specs.Spec) {
 		"/v1/services": `[{"name": "www", "address": "192.0.2.10/24", "gateway": "192.0.2.1", "bridge": "br0", "ports": [80], "to": ["192.0.2.11"],
 			"check": "/up", "node": "b", "healthy": ["192.0.2.11:80"]}]`,
 		"/v1/monitoring": `{"notify": [{"webhook": "https://pager.invalid/(withheld)", "least": "alarm"}], "thresholds": {"guests": [{"vm": "db", "cpu": 80.5}]}}`,
-		"/v1/accounts":   `[{"name": "anna", "role": "operate", "user": true}, {"name": "ci", "role": "administer", "expires": "2030-01-31T10:00:00.5Z"}]`,
+		"/v1/accounts": `[{"name": "anna", "role": "operate", "user": true, "totp": true},
+			{"name": "ci", "role": "administer", "expires": "2030-01-31T10:00:00.5Z"}]`,
+		"/v1/console": `{"listen": ":7443", "certificate": "/etc/ssl/site.pem", "key": "/etc/ssl/site.key"}`,
 		"/v1/console/sso": `{"issuer": "https://id.invalid", "client_id": "vmctl", "groups_claim": "teams", "scopes": ["email"], "ca": "a\ncertificate\n",
 			"roles": [{"role": "look", "group": "all"}, {"role": "administer", "group": "it"}], "device_flow": true, "trust_addresses": true}`,
 		"/v1/dr": `{"sites": [{"name": "hq", "urls": ["https://hq.invalid:7443"], "pins": ["sha256//a+b="]},
@@ -122,7 +124,8 @@ func TestDumpCoversEveryKindAndKey(t *testing.T) {
 	bookkeeping := lines{"guests.cdroms.copy", "guests.cloud_init.cloned", "guests.cloud_init.revision", "guests.disks.volume", "guests.no_udp_offloads"}
 	onTheClient := lines{"guests.defaults", "targets.ca_file", "targets.credentials", "targets.key_file", "targets.profile"}
 	onTheClient = append(onTheClient, "accounts.password_file", "accounts.token_file", "drSites.token_file", "drSources.token_file", "sso.client_secret_file")
-	bookkeeping = append(bookkeeping, "drSites.fingerprints", "clusters.bias") // pins replace the one, and the other goes with another mode
+	bookkeeping = append(bookkeeping, "drSites.fingerprints", "clusters.bias", "witnesses.address") // pins replace the first, and the others go with other modes
+	onTheClient = append(onTheClient, "witnesses.token_file")
 	expectLines(t, "keys that the dump drops", slices.Sorted(maps.Keys(isSet)), slices.Sorted(slices.Values(slices.Concat(secrets, bookkeeping, onTheClient))))
 
 	var needed lines
@@ -134,7 +137,10 @@ func TestDumpCoversEveryKindAndKey(t *testing.T) {
 		"backup-target-cloud.yaml key_file credentials", "dr-site-hq.yaml token_file", "dr-site-cloud.yaml token_file", "dr-source-shop.yaml token_file",
 		"monitoring-settings.yaml notify.webhook", "user-anna.yaml password_file", "token-ci.yaml token_file", "sso-provider.yaml client_secret_file",
 	})
-	expectLines(t, "warnings", dump.Warnings, lines{"backup-target cloud: the schedule of the removed guest old is left out"})
+	expectLines(t, "warnings", dump.Warnings, lines{
+		"backup-target cloud: the schedule of the removed guest old is left out",
+		"user anna: on a new site, add the second factor again with `vmctl console user anna --totp`",
+	})
 }
 
 func TestDumpOfEveryKindChangesNothing(t *testing.T) {

@@ -2,6 +2,7 @@ package apply
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -32,6 +33,8 @@ const (
 	kindUser       = "user"
 	kindToken      = "token"
 	kindSSO        = "sso"
+	kindConsole    = "console"
+	kindWitness    = "witness"
 )
 
 // The IDs of the kinds of which a site has one.
@@ -131,6 +134,8 @@ type Desired struct {
 	services     []*serviceDocument
 	accounts     []*accountDocument
 	sso          []*ssoDocument
+	consoles     []*consoleDocument
+	witnesses    []*witnessDocument
 
 	fileOf   map[[2]string]string // by kind and ID
 	problems problems
@@ -243,7 +248,7 @@ func (d *Desired) addDocument(file string, document parse.Document) error {
 	hints.Forms["rate"] = parse.RateForm
 	for _, name := range []string{
 		"guestDocument", "poolDocument", "deviceDocument", "Target", "scheduleDocument", "drSiteDocument", "drSourceDocument", "clusterDocument",
-		"monitoringDocument", "serviceDocument", "accountDocument", "ssoDocument",
+		"monitoringDocument", "serviceDocument", "accountDocument", "ssoDocument", "consoleDocument", "witnessDocument",
 	} {
 		hints.StructNames[name], hints.ExpectedValueByType["apply."+name] = strings.Replace("a "+kind, "a defaults", "defaults", 1), "a mapping (name: NAME and so on)"
 	}
@@ -294,7 +299,7 @@ func (d *Desired) addDocument(file string, document parse.Document) error {
 	}
 	if h == nil {
 		return fmt.Errorf("kind %.40q: use guest, pool, device, backup-target, backup-schedule, dr, dr-site, dr-source, cluster, monitoring, "+
-			"service, user, token, sso or defaults", kind)
+			"service, user, token, sso, console, witness or defaults", kind)
 	}
 	if kind == kindCluster {
 		states = []string{"", "present"}
@@ -350,6 +355,18 @@ func (d *Desired) addSetting(file, kind string, decode func(into any) error) (*H
 		sso.id = idProvider
 		besideDocument(file, &sso.ClientSecretFile)
 		return &sso.Header, err
+	case kindConsole:
+		console, err := decodeInto(&d.consoles, decode)
+		console.id = console.Node
+		if err == nil && console.Node == "" {
+			err = errors.New("a console has no node")
+		}
+		return &console.Header, err
+	case kindWitness:
+		witness, err := decodeInto(&d.witnesses, decode)
+		witness.id = idSettings
+		besideDocument(file, &witness.TokenFile)
+		return &witness.Header, err
 	}
 	return nil, nil
 }

@@ -85,7 +85,7 @@ func NewPlan(ctx context.Context, agent *api.Client, desired *Desired, options O
 	p.nodes = nodesOf(p.status)
 	for _, part := range []func(context.Context, *Desired) error{
 		p.planPools, p.planDevices, p.planTargets, p.planGuests, p.planSchedules, p.planDR,
-		p.planServices, p.planMonitoring, p.planAccounts, p.planSSO, p.planCluster,
+		p.planServices, p.planMonitoring, p.planAccounts, p.planSSO, p.planWitness, p.planCluster, p.planConsoles,
 	} {
 		if err := cmp.Or(part(ctx, desired), ctx.Err()); err != nil {
 			return nil, err

@@ -23,6 +23,17 @@ func (s *Server) WasDisabled() (bool, error) {
 	return mark != nil, err
 }
 
+// ConsoleSettings implements api.AccessManager.
+func (s *Server) ConsoleSettings() (api.ConsoleSettings, error) {
+	options, isEnabled, err := s.wantedOptions()
+	if err != nil || isEnabled {
+		return api.ConsoleSettings{ConsoleOptions: options}, err
+	}
+
+	isDisabled, err := s.WasDisabled()
+	return api.ConsoleSettings{Disabled: isDisabled}, err
+}
+
 // wantedOptions returns how the console is to be served, if at all.
 func (s *Server) wantedOptions() (_ api.ConsoleOptions, isEnabled bool, _ error) {
 	all, err := s.Options.All()

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pquerna/otp/totp"
+
 	"vmctl/node/api"
 	"vmctl/node/cli/clitest"
 	"vmctl/node/events"
@@ -117,5 +119,71 @@ func TestThresholdsFollowARename(t *testing.T) {
 				t.Errorf("on %s, the threshold is %v", host.Node, age)
 			}
 		}
+	})
+}
+
+func TestDumpRebuildsConsolesAndWitness(t *testing.T) {
+	dir := t.TempDir()
+	var dumped string
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		clitest.MustRun(s.A, "vmctl console enable --listen a:8443")
+		clitest.MustRun(s.B, "vmctl console disable")
+		settle()
+
+		dump := clitest.Run(s.A, "vmctl apply --dump")
+		dumped = dump.Stdout
+		wantOutput(t, dump, "kind: console", "listen: a:8443", "kind: witness", "address: w:7441")
+		for _, host := range s.Agents {
+			wantOutput(t, applyText(host, dir, dumped), "nothing to change")
+		}
+		wantOutput(t, applyText(s.A, dir, "{kind: console, node: x}"), "nothing was changed", `no node is named "x"`)
+		wantOutput(t, applyText(s.A, dir, "{kind: witness, address: w}\n--- {kind: cluster, mode: bias, bias: a}"), "nothing was changed", "witness")
+	})
+
+	agenttest.WithSiteWithoutWitness(t, 2, func(t *testing.T, s *agenttest.Site) {
+		wantOutput(t, applyText(s.A, dir, dumped), "nothing was changed", "add token_file")
+
+		token := s.StartWitness(agenttest.WitnessHost).Token()
+		s.Must(os.WriteFile(filepath.Join(dir, "witness.token"), []byte(token+"\n"), 0o600))
+		completed := strings.Replace(dumped, "kind: witness\n", "kind: witness\ntoken_file: witness.token\n", 1)
+		if result := applyText(s.A, dir, completed); result.ExitCode != 0 {
+			t.Fatalf("the command exits with %d: %s", result.ExitCode, result.Output())
+		}
+		settle()
+
+		if again := clitest.Run(s.B, "vmctl apply --dump").Stdout; again != dumped {
+			t.Errorf("the new site is\n%s\nwant\n%s", again, dumped)
+		}
+		wantOutput(t, applyText(s.B, dir, completed), "nothing to change")
+
+		applyText(s.A, dir, "{kind: witness, state: absent}\n--- {kind: console, node: a, state: absent}")
+		settle()
+		if rest := clitest.Run(s.B, "vmctl apply --dump").Stdout; strings.Count(rest, "kind:") != 1 {
+			t.Errorf("the site still has:\n%s", rest)
+		}
+	})
+}
+
+func TestDumpSaysWhoHadASecondFactor(t *testing.T) {
+	const seed = "JBSWY3DPEHPK3PXPJBSWY3DPEHPK3PXP"
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		code, err := totp.GenerateCode(seed, time.Now())
+		n.Must(err)
+		anna := api.Account{Name: "anna", User: true, Role: api.Look, Secret: "secret-password", ChangeTOTP: &api.TOTPChange{Secret: seed, Code: code}}
+		_, err = api.AccessClient{Client: n.Client}.SetAccount(t.Context(), anna)
+		n.Must(err)
+
+		dumped := clitest.Run(n, "vmctl apply --dump").Stdout
+		if !strings.Contains(dumped, "totp: true") || strings.Contains(dumped, seed) {
+			t.Errorf("the dump is:\n%s", dumped)
+		}
+		if said := applyText(n, t.TempDir(), dumped).Output(); strings.TrimSpace(said) != "nothing to change" {
+			t.Errorf("the dump does this:\n%s", said)
+		}
+
+		anna.ChangeTOTP = &api.TOTPChange{Remove: true}
+		_, err = api.AccessClient{Client: n.Client}.SetAccount(t.Context(), anna)
+		n.Must(err)
+		wantOutput(t, applyText(n, t.TempDir(), dumped), "`vmctl console user anna --totp`")
 	})
 }
