@@ -19,7 +19,7 @@ func TestJoinRefused(t *testing.T) {
 	ctx := t.Context()
 	wantError(t, "a token without a cluster", errOf(a.NewToken(ctx)), api.Conflict, "cluster init")
 	wantError(t, "a status without a cluster", errOf(a.Cluster(ctx)), api.Conflict, "cluster init")
-	wantError(t, "a leave without a cluster", a.Leave(ctx), api.Conflict, "not in a cluster")
+	wantError(t, "a leave without a cluster", errOf(a.Leave(ctx)), api.Conflict, "not in a cluster")
 	for _, name := range []string{"", "../x", "Shop", "a b", strings.Repeat("a", 64)} {
 		wantError(t, "a cluster named "+name, errOf(a.Init(ctx, name)), api.Usage, "lower-case")
 	}

@@ -48,7 +48,7 @@ func TestUsedAndForeignTokens(t *testing.T) {
 	if _, err := b.Join(ctx, a.addr, token); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.Leave(ctx); err != nil {
+	if _, err := b.Leave(ctx); err != nil {
 		t.Fatal(err)
 	}
 	wantError(t, "a used token", errOf(b.Join(ctx, a.addr, token)), api.Unsafe, "used already, by b")

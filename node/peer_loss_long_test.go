@@ -25,13 +25,13 @@ func TestUnreachablePeer(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	wantError(t, "a leave of a protected guest's owner", a.Leave(ctx), api.Conflict, "")
+	wantError(t, "a leave of a protected guest's owner", errOf(a.Leave(ctx)), api.Conflict, "")
 	eventually(t, "both to know all guests", func() bool {
 		ours, err1 := a.VMs(ctx)
 		theirs, err2 := b.VMs(ctx)
 		return err1 == nil && err2 == nil && len(ours) == 3 && len(theirs) == 3
 	})
-	wantError(t, "a leave of a replica's holder", b.Leave(ctx), api.Conflict, "replica")
+	wantError(t, "a leave of a replica's holder", errOf(b.Leave(ctx)), api.Conflict, "replica")
 	b.stop()
 	eventually(t, "the peer to be missed", func() bool {
 		cluster, err := a.Cluster(ctx)
@@ -95,8 +95,8 @@ func TestLeave(t *testing.T) {
 	}
 	waitForGuests(a, "theirs of b", "web of a")
 	waitForGuests(b, "theirs of b", "web of a")
-	wantError(t, "a leave of a protected guest's owner", a.Leave(ctx), api.Conflict, "First run `vmctl vm set web --protection none`.")
-	wantError(t, "a leave of a replica's holder", b.Leave(ctx), api.Conflict,
+	wantError(t, "a leave of a protected guest's owner", errOf(a.Leave(ctx)), api.Conflict, "First run `vmctl vm set web --protection none`.")
+	wantError(t, "a leave of a replica's holder", errOf(b.Leave(ctx)), api.Conflict,
 		"If node a is lost and will not come back, fail the guest over with `vmctl ha promote web")
 	if _, err := a.Change(ctx, "web", []byte("protection: {level: none}")); err != nil {
 		t.Fatal(err)
@@ -105,7 +105,7 @@ func TestLeave(t *testing.T) {
 	if err := os.MkdirAll(left, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "b to leave", func() bool { err := b.Leave(ctx); t.Log(err); return err == nil })
+	eventually(t, "b to leave", func() bool { _, err := b.Leave(ctx); t.Log(err); return err == nil })
 	waitForGuests(b, "theirs of b")
 	if _, err := os.Stat(left); err != nil || !slices.Contains(b.eventKinds(t), "guest-left") {
 		t.Errorf("the local files of the former peer's guest: %v, %q", err, b.eventKinds(t))
@@ -113,7 +113,7 @@ func TestLeave(t *testing.T) {
 	if list, err := b.Unregistered(ctx); err != nil || len(list) != 1 || !list[0].Left {
 		t.Errorf("the unregistered guests are %+v, %v", list, err)
 	}
-	wantError(t, "a second leave", b.Leave(ctx), api.Conflict, "not in a cluster")
+	wantError(t, "a second leave", errOf(b.Leave(ctx)), api.Conflict, "not in a cluster")
 	b.stop()
 	b = runAgent(t, b.config)
 	waitForGuests(b, "theirs of b")
@@ -135,7 +135,7 @@ func TestLeave(t *testing.T) {
 		cluster, err := a.Cluster(ctx)
 		return err == nil && !cluster.Members[1].Reachable
 	})
-	if err := a.Leave(ctx); err != nil {
+	if _, err := a.Leave(ctx); err != nil {
 		t.Fatalf("leaving with the peer unreachable: %v", err)
 	}
 	waitForGuests(a, "web of a")

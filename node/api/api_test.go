@@ -41,7 +41,7 @@ func TestEveryCallReachesItsBackend(t *testing.T) {
 		{func() error { return value(c.NewToken(ctx)) }, "token"},
 		{func() error { return value(c.Join(ctx, "b:1", "T")) }, "join b:1 T"},
 		{func() error { return value(c.Cluster(ctx)) }, "cluster"},
-		{func() error { return c.Leave(ctx) }, "leave"},
+		{func() error { _, err := c.Leave(ctx); return err }, "leave"},
 		{func() error { return value(c.AddWitness(ctx, "w:1", "T")) }, "witness w:1 T"},
 		{func() error { return c.RemoveWitness(ctx) }, "no witness"},
 		{func() error { return errOnly(c.Maintenance(ctx, true)) }, "maintenance true"},

@@ -245,8 +245,9 @@ func (c *Client) Cluster(ctx context.Context) (out Cluster, err error) {
 }
 
 // Leave removes this node from its cluster.
-func (c *Client) Leave(ctx context.Context) error {
-	return c.call(ctx, http.MethodDelete, "/v1/cluster", nil, nil)
+func (c *Client) Leave(ctx context.Context) (out Departure, err error) {
+	err = c.call(ctx, http.MethodDelete, "/v1/cluster", nil, &out)
+	return out, err
 }
 
 // AddWitness enrolls the cluster with the witness at addr.

@@ -142,6 +142,8 @@ func (f *fakeBackend) Join(_ context.Context, addr, token string) (Cluster, erro
 
 func (f *fakeBackend) Leave(context.Context) error { f.record("leave"); return f.err }
 
+func (f *fakeBackend) LeaveWarnings() ([]string, error) { return nil, nil }
+
 func (f *fakeBackend) Cluster(context.Context) (Cluster, error) {
 	f.record("cluster")
 	return Cluster{Name: "shop"}, f.err

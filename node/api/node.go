@@ -79,8 +79,17 @@ func (b *Backend) showCluster(r request) (Cluster, error) {
 	return b.DescribeCluster(r.Context())
 }
 
-func (b *Backend) leaveCluster(r request) (empty, error) {
-	return empty{}, b.Membership.Leave(r.Context())
+// Departure is the result of leaving a cluster.
+type Departure struct {
+	Warnings []string `json:"warnings,omitempty"` // what becomes of the cluster's settings
+}
+
+func (b *Backend) leaveCluster(r request) (Departure, error) {
+	warnings, err := b.Membership.LeaveWarnings()
+	if err != nil {
+		return Departure{}, err
+	}
+	return Departure{Warnings: warnings}, b.Membership.Leave(r.Context())
 }
 
 func (b *Backend) initCluster(r request, in initRequest) (Cluster, error) {

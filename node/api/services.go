@@ -177,6 +177,8 @@ type ClusterManager interface {
 	Join(ctx context.Context, addr, token string) (Cluster, error)
 	// Leave removes this node from its cluster.
 	Leave(ctx context.Context) error
+	// LeaveWarnings says what Leave would do with the cluster's settings.
+	LeaveWarnings() ([]string, error)
 	Grow(ctx context.Context, options GrowOptions) (Cluster, error)
 	Shrink(ctx context.Context) (Cluster, error)
 	Rebuild(ctx context.Context, options RebuildOptions) (Cluster, error)

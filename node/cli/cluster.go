@@ -240,10 +240,12 @@ func clusterLeave(c *cli.Context) error {
 	if _, err := exactArgs(c); err != nil {
 		return err
 	}
-	if err := agentClient(c).Leave(c.Context); err != nil {
+	departure, err := agentClient(c).Leave(c.Context)
+	if err != nil {
 		return err
 	}
-	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintln(w, "this node has left its cluster") })
+	printWarnings(c, departure.Warnings...)
+	return printResult(c, departure, func(w *tabwriter.Writer) { fmt.Fprintln(w, "this node has left its cluster") })
 }
 
 // otherNodes returns the names of the cluster's other nodes, for the wording of a message. It returns none if the

@@ -23,24 +23,48 @@ type inheritance struct {
 
 var inheritanceTable = store.NewTable[inheritance]("inheritance")
 
-// leaveSettings is part of the transaction in which this node leaves a cluster. A host that the cluster has removed, and a copy of
-// a host, keep nothing.
-func leaveSettings(tx *store.Tx, cluster string, isRemoved bool) error {
+// inheritanceAt returns what this node has of its cluster now.
+func inheritanceAt(tx *store.Tx, cluster string, isRemoved bool) (inheritance, error) {
 	settings, settingsErr := records.SharedSettings.List(tx, "")
 	backups, backupsErr := records.Backups.List(tx, "")
-	err := errors.Join(settingsErr, backupsErr)
 
 	left := inheritance{Cluster: cluster, isReplaceable: isRemoved}
 	for _, row := range settings {
-		if strings.HasPrefix(row.Key, records.KindHost+"/") { // the other hosts' notification targets, thresholds and consoles
-			err = errors.Join(err, records.SharedSettings.Delete(tx, row.Key))
-		} else {
+		if !strings.HasPrefix(row.Key, records.KindHost+"/") {
 			left.Settings = append(left.Settings, row.Key)
 		}
 	}
 	for _, row := range backups {
 		left.Backups = append(left.Backups, row.Key)
 	}
+	return left, errors.Join(settingsErr, backupsErr)
+}
+
+// PreviewLeave returns the keys of the users' settings that this node would discard: at once if the cluster has removed it, and
+// otherwise when it enters another cluster.
+func (m *Members) PreviewLeave() (keys []string, isAtOnce bool, _ error) {
+	err := m.db.View(func(tx *store.Tx) error {
+		left, err := inheritanceAt(tx, "", false)
+		if err != nil {
+			return err
+		}
+		keys, err = left.userSettings(tx)
+		return err
+	})
+	return keys, m.isRemoved(), err
+}
+
+func (m *Members) isRemoved() bool { return m.IsSelfExpelled() || m.gate.Standing().IsFinal() }
+
+// leaveSettings is part of the transaction in which this node leaves a cluster. A host that the cluster has removed, and a copy of
+// a host, keep nothing.
+func leaveSettings(tx *store.Tx, cluster string, isRemoved bool) error {
+	left, err := inheritanceAt(tx, cluster, isRemoved)
+	hosts, hostsErr := records.SharedSettings.List(tx, records.KindHost+"/")
+	for _, row := range hosts { // the other hosts' notification targets, thresholds and consoles
+		err = errors.Join(err, records.SharedSettings.Delete(tx, row.Key))
+	}
+	err = errors.Join(err, hostsErr)
 	if err != nil {
 		return err
 	}
@@ -66,38 +90,47 @@ func DiscardInheritance(tx *store.Tx, cluster string) (discarded []string, _ err
 	return discarded, errors.Join(err, inheritanceTable.Delete(tx, store.SingletonKey))
 }
 
-// discard leaves no tombstones, which would remove the namesakes in the next cluster.
-func (left inheritance) discard(tx *store.Tx) (discarded []string, _ error) {
+// userSettings returns the keys of those settings and backup targets that users have made, and that discard would delete.
+func (left inheritance) userSettings(tx *store.Tx) (keys []string, _ error) {
 	settings, settingsErr := records.SharedSettings.List(tx, "")
-	claims, claimsErr := records.SharedSettings.List(tx, records.KindDRClaim+"/")
-	err := errors.Join(settingsErr, claimsErr)
 	for _, row := range settings {
-		if !slices.Contains(left.Settings, row.Key) || isNeededToStart(row.Key, len(claims) > 0) {
-			continue
+		if left.discards(row.Key) && len(row.Value.Value) > 0 && records.IsUserSetting(row.Key) {
+			keys = append(keys, row.Key)
 		}
-		if len(row.Value.Value) > 0 && records.IsUserSetting(row.Key) {
-			discarded = append(discarded, row.Key)
-		}
-		err = errors.Join(err, records.SharedSettings.Delete(tx, row.Key))
 	}
 
-	targets, backupsErr := left.discardBackups(tx)
-	return append(discarded, targets...), errors.Join(err, backupsErr, records.ForgetWriterID(tx))
+	targets, targetsErr := records.Backups.List(tx, records.BackupTargetKey(""))
+	for _, row := range targets {
+		if !row.Value.Removed && slices.Contains(left.Backups, row.Key) {
+			keys = append(keys, "backup-target/"+targetOf(row.Value))
+		}
+	}
+	return keys, errors.Join(settingsErr, targetsErr)
 }
 
-// isNeededToStart reports whether this host's guests may be unable to start without a setting, or could then run at two sites.
-func isNeededToStart(key string, hasReplicatedGuests bool) bool {
+// discard leaves no tombstones, which would remove the namesakes in the next cluster.
+func (left inheritance) discard(tx *store.Tx) (discarded []string, _ error) {
+	discarded, err := left.userSettings(tx)
+	settings, settingsErr := records.SharedSettings.List(tx, "")
+	for _, row := range settings {
+		if left.discards(row.Key) {
+			err = errors.Join(err, records.SharedSettings.Delete(tx, row.Key))
+		}
+	}
+	return discarded, errors.Join(err, settingsErr, left.discardBackups(tx), records.ForgetWriterID(tx))
+}
+
+// discards reports whether a setting goes. Without those that stay, this host's guests could not start, or could run at two sites.
+func (left inheritance) discards(key string) bool {
 	switch kind, _, _ := strings.Cut(key, "/"); kind {
 	case records.KindDevice, records.KindDRClaim, records.KindDRGuest, records.KindDRDoubt, records.KindDRProgress:
-		return true
-	case records.KindDRSite, records.KindDRSource:
-		return hasReplicatedGuests
+		return false
 	}
-	return false
+	return slices.Contains(left.Settings, key)
 }
 
 // discardBackups deletes the former site's targets with all that refers to them. This host may have the last copy of their keys.
-func (left inheritance) discardBackups(tx *store.Tx) (discarded []string, _ error) {
+func (left inheritance) discardBackups(tx *store.Tx) error {
 	rows, err := records.Backups.List(tx, "")
 	for _, row := range rows {
 		isInherited := slices.Contains(left.Backups, row.Key) || slices.Contains(left.Backups, records.BackupTargetKey(targetOf(row.Value)))
@@ -108,10 +141,7 @@ func (left inheritance) discardBackups(tx *store.Tx) (discarded []string, _ erro
 		if !left.isReplaceable {
 			err = errors.Join(err, records.KeepKeysLocally(tx, row.Value))
 		}
-		if !row.Value.Removed && strings.HasPrefix(row.Key, records.BackupTargetKey("")) {
-			discarded = append(discarded, "backup-target/"+targetOf(row.Value))
-		}
 		err = errors.Join(err, records.Backups.Delete(tx, row.Key))
 	}
-	return discarded, err
+	return err
 }

@@ -370,7 +370,7 @@ func (m *Members) Leave(standaloneConfig ha.ClusterConfig, peerGuestIDs []string
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	isCopy := !m.IsTrusted()
-	isRemoved := m.IsSelfExpelled() || m.gate.Standing().IsFinal()
+	isRemoved := m.isRemoved()
 	former := m.formerClustersAfterLeave()
 	err := m.db.Update(func(tx *store.Tx) error {
 		err := lease.MigrateToSingleCore(tx, standaloneConfig, func(r ha.GuestRecord) bool {

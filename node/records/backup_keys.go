@@ -46,9 +46,10 @@ func RetireKeys(tx *store.Tx, old, next Setting) error {
 // FormerSiteKeys is like the entries of RetiredKeyPrefix for the keys of a site that this host has left. No other node gets them.
 var FormerSiteKeys = store.NewTable[BackupTarget]("former-site-keys")
 
-// KeepKeysLocally adds the generated keys of an entry of the backup catalog to FormerSiteKeys.
+// KeepKeysLocally adds the keys of an entry of the backup catalog to FormerSiteKeys. That includes those that a user has chosen,
+// because whoever enters the next cluster has not asked for the target's removal, and may not have them.
 func KeepKeysLocally(tx *store.Tx, entry BackupCatalogEntry) error {
-	for _, target := range generatedKeysOf(entry.AsSetting()) {
+	for _, target := range keysOf(entry.AsSetting()) {
 		_, err := FormerSiteKeys.Put(tx, keyID(target), target)
 		if err != nil {
 			return fmt.Errorf("keep the key of %s: %w", target.URL, err)
@@ -61,15 +62,19 @@ func keyID(target BackupTarget) string {
 	return fmt.Sprintf("%x", sha256.Sum256([]byte(target.URL+"\x00"+target.Key)))
 }
 
-// generatedKeysOf returns each generated key of each version of a backup target, with its URL.
-func generatedKeysOf(s Setting) (list []BackupTarget) {
+func generatedKeysOf(s Setting) []BackupTarget {
+	return slices.DeleteFunc(keysOf(s), func(target BackupTarget) bool { return !generatedKey.MatchString(target.Key) })
+}
+
+// keysOf returns each key of each version of a backup target, with its URL.
+func keysOf(s Setting) (list []BackupTarget) {
 	for _, version := range s.history().Heads {
 		entry, err := Setting{Value: version.Value}.AsBackupEntry()
 		if err != nil || entry.Target == nil {
 			continue
 		}
 		for _, key := range entry.Target.Keys() {
-			if generatedKey.MatchString(key) {
+			if key != "" {
 				list = append(list, BackupTarget{URL: entry.Target.URL, Key: key})
 			}
 		}

@@ -77,7 +77,8 @@ func (s *Service) reportInheritance(discarded []string) (warnings []string) {
 	}
 
 	text := "this node has discarded the settings of the cluster that it has left: " + strings.Join(discarded, ", ") +
-		". Add those that its guests need again, above all a backup target"
+		". Add those that its guests need again. A backup target needs no key for that on this node, " +
+		"and a guest that is replicated to a second site waits for that site before it starts"
 	s.Journal.Record(events.Warning, "setting-replaced", "", text)
 	return []string{text}
 }
@@ -100,7 +101,9 @@ func (s *Service) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	if token == "" && s.Peers.Any() {
 		return s.reconnect(ctx, addr)
 	}
+	var left []string
 	if members := s.Peers.Members; members.Gate().Standing().IsFinal() || members.IsSelfExpelled() {
+		left, _ = s.LeaveWarnings() // Leave reports the error
 		err = s.Leave(ctx)
 	} else if len(s.Peers.Reachable()) < len(s.Peers.Names()) {
 		return s.reconnect(ctx, addr)
@@ -127,7 +130,7 @@ func (s *Service) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	if hasReplaced {
 		view.Exposed = s.exposures(s.Node)
 	}
-	view.Warnings = append(view.Warnings, warnings...)
+	view.Warnings = slices.Concat(view.Warnings, left, warnings)
 	view.Warnings = append(view.Warnings, s.describeTooOld(ctx)...) // a member's release shows only in its first records
 	return view, err
 }

@@ -42,6 +42,10 @@ func (s *Service) Leave(ctx context.Context) error {
 		}
 	}
 	peers := s.Peers.Names()
+	warnings, err := s.LeaveWarnings()
+	if err != nil {
+		return err
+	}
 	foreign, err := s.forgetCluster(ctx)
 	if err != nil {
 		return err
@@ -52,6 +56,9 @@ func (s *Service) Leave(ctx context.Context) error {
 		}
 	}
 	s.Journal.Record(events.Warning, "cluster-left", "", "left cluster "+record.Identity.ClusterName)
+	for _, text := range warnings {
+		s.Journal.Record(events.Warning, "setting-replaced", "", text)
+	}
 	for _, g := range foreign {
 		g.MarkLeftCluster()
 	}
@@ -66,6 +73,24 @@ func (s *Service) Leave(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// LeaveWarnings says what Leave would do with the cluster's settings.
+func (s *Service) LeaveWarnings() ([]string, error) {
+	keys, isAtOnce, err := s.Peers.Members.PreviewLeave()
+	if err != nil {
+		return nil, fmt.Errorf("leave the cluster: list its settings: %w", err)
+	}
+
+	list := strings.Join(keys, ", ")
+	switch {
+	case len(keys) == 0:
+		return nil, nil
+	case isAtOnce:
+		return []string{"this node has discarded its copy of the cluster's settings and backup keys, which the other nodes keep: " + list}, nil
+	}
+	return []string{"this node keeps these settings only until it founds or joins another cluster: " + list +
+		". `vmctl apply --dump` writes them as files. The keys of the backup targets stay on this host"}, nil
 }
 
 // awaitStartupGrace waits until this node's unprotected guests may run. An agent that has just started

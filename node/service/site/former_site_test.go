@@ -1,11 +1,14 @@
 package site_test
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"vmctl/node/cli/clitest"
 	"vmctl/node/service/agenttest"
+	"vmctl/vm/specs"
 )
 
 // equip gives a site a pager, a threshold, a token and a backup target, all by way of host a. It returns the target's directory.
@@ -44,7 +47,7 @@ func TestNextSiteGetsNothingOfTheFormer(t *testing.T) {
 			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 				p := newPager(t)
 				dir := equip(s, p)
-				clitest.MustRun(s.B, "vmctl cluster leave")
+				wantOutput(t, clitest.Run(s.B, "vmctl cluster leave"), "another cluster", "backup-target/clinic-nas", "clinic-token", "no longer notifies")
 				wantTargets(s.B)
 				wantSettings(s.B, true) // its guests depend on them
 				clitest.MustRun(s.B, "vmctl backup target add own dir:"+t.TempDir())
@@ -86,9 +89,50 @@ func TestRemovedHostKeepsNothingOfTheSite(t *testing.T) {
 		settle() // it leaves by itself
 
 		wantNothingOfTheSite(s.C)
+		wantOutput(t, clitest.Run(s.C, "vmctl events"), "discarded", "account/clinic-token", "backup-target/clinic-nas")
 		if clitest.Run(s.C, "vmctl backup target add former dir:"+dir).ExitCode == 0 {
 			t.Error("the removed host has the site's backup key")
 		}
 		wantSettings(s.B, true)
+	})
+}
+
+func TestNextSiteLosesNoKeyThatAUserHasChosen(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		dir, keyFile := t.TempDir(), filepath.Join(t.TempDir(), "key")
+		s.Must(os.WriteFile(keyFile, []byte("a passphrase that the user has chosen\n"), 0o600))
+		clitest.MustRun(s.A, "vmctl backup target add nas dir:"+dir+" --key-file "+keyFile)
+		settle()
+
+		clitest.MustRun(s.B, "vmctl cluster leave")
+		clitest.MustRun(s.B, "vmctl cluster init next")
+		clitest.MustRun(s.B, "vmctl backup target add former dir:"+dir)
+	})
+}
+
+func TestTokenOfASecondSiteStaysWithItsSite(t *testing.T) {
+	wantToken := func(host *agenttest.Agent, want bool) {
+		host.T.Helper()
+		status, err := host.DR().Status(host.T.Context())
+		host.Must(err)
+		if (len(status.Sites) > 0) != want {
+			host.T.Errorf("%s has the sites %+v", host.Node, status.Sites)
+		}
+	}
+
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		s.AddSecondSite()
+		s.A.MustCreate(agenttest.Spec("db", specs.ProtectNone))
+		clitest.MustRun(s.A, "vmctl dr enable db")
+		settle()
+
+		wantOutput(t, clitest.Run(s.A, "vmctl cluster leave"), "dr-site/hq")
+		wantToken(s.A, true)
+		wantOutput(t, clitest.Run(s.A, "vmctl cluster init next"), "dr-site/hq")
+		wantToken(s.A, false)
+
+		// The other site could have promoted the guest, and can no longer be asked.
+		s.A.Restart()
+		wantOutput(t, clitest.Run(s.A, "vmctl vm start db"), "site hq has not confirmed")
 	})
 }

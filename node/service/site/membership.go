@@ -37,6 +37,15 @@ func (m Membership) Join(ctx context.Context, addr, token string) (api.Cluster, 
 	return view, nil
 }
 
+// LeaveWarnings adds what ends at once in any case.
+func (m Membership) LeaveWarnings() ([]string, error) {
+	warnings, err := m.ClusterManager.LeaveWarnings()
+	if len(m.Site.settings.Notify()) > 0 {
+		warnings = append(warnings, "this node no longer notifies the targets that only the other hosts have named")
+	}
+	return warnings, err
+}
+
 // Leave ends the notifications to the targets that only the other hosts have named.
 func (m Membership) Leave(ctx context.Context) error {
 	before := m.Site.settings.Notify()
