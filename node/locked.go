@@ -14,6 +14,8 @@ import (
 	"vmctl/node/task"
 	"vmctl/node/unlock"
 	"vmctl/store/mounts"
+	"vmctl/vm"
+	"vmctl/vm/disk"
 )
 
 // mountRecordOf is beside the config file, because the unit's StateDirectory may be the very volume.
@@ -24,13 +26,30 @@ func mountRecordOf(configFile string) unlock.MountRecord {
 // awaitStateDir waits until the state directory is mounted and unlocked. It returns false if ctx ends first. Meanwhile the
 // API answers every request with the reason.
 func (c Config) awaitStateDir(ctx context.Context, record unlock.MountRecord) bool {
-	obstacle := func() string { return cmp.Or(unlock.Obstacle(c.StateDir), record.Obstacle(c.StateDir)) }
+	obstacle := func() string {
+		return cmp.Or(unlock.Obstacle(c.StateDir), record.Obstacle(c.StateDir), guestsObstacle(c.StateDir))
+	}
 	if obstacle() == "" {
 		return true
 	}
 	c.Log = cmp.Or(c.Log, slog.Default())
 	defer task.Start(ctx, func(ctx context.Context) { c.explainWait(ctx, obstacle) })()
 	return unlock.Wait(ctx, c.Log, obstacle)
+}
+
+// guestsObstacle says that the guests' directories have a drive of their own, which is not mounted, or returns "". Without
+// it, the agent would take every disk for lost, and rebuild the replicas on the wrong drive.
+func guestsObstacle(stateDir string) string {
+	dir := vm.GuestsDir(stateDir)
+	if disk.MissingFstabMount(dir+"/") != dir {
+		return ""
+	}
+
+	entries, _ := os.ReadDir(dir) // a missing directory has none
+	if len(entries) > 0 {         // the line in fstab is not in use
+		return ""
+	}
+	return dir + " is in /etc/fstab, but is not mounted"
 }
 
 func (c Config) explainWait(ctx context.Context, obstacle func() string) {
