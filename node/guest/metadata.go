@@ -108,16 +108,18 @@ func (mf *MetadataFile) WriteMetadataFile(membership ClusterMembership) error {
 
 func (mf *MetadataFile) metadataOf(s state.State, membership ClusterMembership) records.GuestMetadataFile {
 	spec := s.Record().Spec
-	if s.Record().LacksSecrets { // a directory that the user has brought here may have their last copy
+	lacksSecrets := s.Record().LacksSecrets
+	if lacksSecrets { // a directory that the user has brought here may have their last copy
 		old, err := records.ReadGuestMetadataFile(mf.guest.Layout.State)
-		if err == nil {
+		if err == nil && old.UUID == mf.guest.ID && !old.LacksSecrets {
 			spec = spec.WithSecrets(old.Spec.Secrets())
+			lacksSecrets = false
 		}
 	}
 
 	return records.GuestMetadataFile{
 		UUID: mf.guest.ID, Node: mf.guest.NodeName(), Cluster: membership.Cluster, Peer: membership.Peer,
-		Replica: s.LocalState().Replica, Epoch: s.LocalState().Epoch, Spec: spec,
+		Replica: s.LocalState().Replica, Epoch: s.LocalState().Epoch, Spec: spec, LacksSecrets: lacksSecrets,
 		Relocated: s.LocalState().Relocated, UserFiles: s.LocalState().UserFiles, InstantRestore: unfinishedRestore(s.Record()),
 		MarksReplication: true,
 	}

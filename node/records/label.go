@@ -23,6 +23,8 @@ type GuestMetadataFile struct {
 	Epoch   uint64     `json:"epoch,omitempty"`   // the epoch in which the guest last ran here; see LocalState.Epoch
 	LeftTo  string     `json:"left,omitempty"`    // the node that kept the guest when this one left the cluster
 	Spec    specs.Spec `json:"spec"`
+	// LacksSecrets is set if Spec has placeholders for its secrets; see Guest.LacksSecrets.
+	LacksSecrets bool `json:"lacks_secrets,omitempty"`
 
 	Relocated []RelocatedDisk        `json:"moved,omitempty"`      // disks that are not at their default path
 	UserFiles []UserSuppliedDiskFile `json:"user_files,omitempty"` // disk files that the user supplied with path=

@@ -103,6 +103,9 @@ func (r *Registrar) findOrphans() (list []orphanDir, err error) {
 			f.Problem = "it has no readable label that describes the guest; create a new guest with copies of its disks (--disk image=FILE)"
 		case f.label.UUID != f.UUID:
 			f.Problem = "it is a copy of the directory of guest " + f.label.UUID
+		case f.label.LacksSecrets && (f.known == nil || f.known.State().Record().LacksSecrets):
+			f.Problem = "its label lacks the kernel arguments and cloud-init secrets, which were kept from this unencrypted host; copy " +
+				records.GuestMetadataFileName + " from the guest's former host too, or create a new guest with copies of its disks (--disk image=FILE)"
 		case f.label.LeftTo == r.Node && f.known != nil && !f.known.HasConfiguredProtection(): // this node has rejoined, and has the only copy
 		case f.Left && f.label.LeftTo == r.Node:
 			f.Problem = "it may run elsewhere in the cluster that this node has left; create a new guest with copies of its disks (--disk image=FILE)"
