@@ -231,12 +231,12 @@ func (c *Client) NewToken(ctx context.Context) (out JoinToken, err error) {
 
 // Join adds this node to the cluster of the node at the given address.
 func (c *Client) Join(ctx context.Context, memberAddr, token string) (out Cluster, err error) {
-	return c.JoinListening(ctx, memberAddr, token, "")
+	return c.JoinWith(ctx, JoinRequest{Addr: memberAddr, Token: token})
 }
 
-// JoinListening is like Join, and names the address on which the node listens for other nodes.
-func (c *Client) JoinListening(ctx context.Context, memberAddr, token, listen string) (out Cluster, err error) {
-	return out, c.call(ctx, http.MethodPost, "/v1/cluster/join", joinRequest{Listen: listen, Addr: memberAddr, Token: token}, &out)
+// JoinWith is like Join, with all options.
+func (c *Client) JoinWith(ctx context.Context, in JoinRequest) (out Cluster, err error) {
+	return out, c.call(ctx, http.MethodPost, "/v1/cluster/join", in, &out)
 }
 
 // Cluster returns the cluster's configuration and members.

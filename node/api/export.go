@@ -98,7 +98,7 @@ func (b *Backend) exportGuest(r request, options ExportOptions, onProgress func(
 }
 
 func (b *Backend) importGuest(r request, options ImportOptions, onProgress func(ImportExportProgress)) (ImportExportProgress, error) {
-	path, err := b.imagePath(r, options.Path)
+	path, err := b.imagePath(r, options.Path, false)
 	if err == nil {
 		options.Path = path
 	} else if AsError(err).Code != NotFound { // the import reports a missing file

@@ -135,7 +135,7 @@ func (f *fakeBackend) NewToken(context.Context) (JoinToken, error) {
 	return JoinToken{Token: "vmctl-x"}, f.err
 }
 
-func (f *fakeBackend) Join(_ context.Context, addr, token string) (Cluster, error) {
+func (f *fakeBackend) Join(_ context.Context, addr, token string, _ bool) (Cluster, error) {
 	f.record("join %s %s", addr, token)
 	return Cluster{Name: "shop"}, f.err
 }

@@ -58,7 +58,7 @@ func (r request) namesImage(value string) bool {
 
 // imagePath returns the path on this node for an image's name, and any other value unchanged. A preview copies nothing,
 // and gets "" for an image of another node.
-func (b *Backend) imagePath(r request, value string) (string, error) {
+func (b *Backend) imagePath(r request, value string, allowUnencrypted bool) (string, error) {
 	if !r.namesImage(value) {
 		return value, nil
 	}
@@ -72,12 +72,12 @@ func (b *Backend) imagePath(r request, value string) (string, error) {
 	case r.Pattern == previewPattern:
 		return "", nil
 	}
-	return b.Library.CopyImage(r.Context(), image)
+	return b.Library.CopyImage(r.Context(), image, r.guest(), allowUnencrypted)
 }
 
 // specImagePath is imagePath for a value of a spec, where a missing file is a usage error.
-func (b *Backend) specImagePath(r request, value string) (string, error) {
-	path, err := b.imagePath(r, value)
+func (b *Backend) specImagePath(r request, value string, allowUnencrypted bool) (string, error) {
+	path, err := b.imagePath(r, value, allowUnencrypted)
 	if err == nil || AsError(err).Code != NotFound {
 		return path, err
 	}
@@ -96,7 +96,7 @@ func (b *Backend) readDisk(r request) (specs.Disk, error) {
 		return specs.Disk{}, err
 	}
 	disk := spec.Disks[0]
-	disk.Image, err = b.specImagePath(r, disk.Image)
+	disk.Image, err = b.specImagePath(r, disk.Image, false)
 	return disk, err
 }
 
@@ -123,7 +123,7 @@ func (b *Backend) readSpec(r request) ([]byte, error) {
 		if isInserted || image.ShortTag() == "!!null" {
 			continue
 		}
-		path, err := b.specImagePath(r, image.Value)
+		path, err := b.specImagePath(r, image.Value, spec.Protection.AllowUnencrypted)
 		if err != nil {
 			return nil, err
 		}

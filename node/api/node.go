@@ -20,12 +20,16 @@ type (
 		Addr  string `json:"addr"`
 		Token string `json:"token"`
 	}
-	joinRequest struct {
-		Listen string `json:"listen,omitempty"`
-		Addr   string `json:"addr"`
-		Token  string `json:"token"`
-	}
 )
+
+// JoinRequest adds a node to the cluster of the node at Addr.
+type JoinRequest struct {
+	Listen string `json:"listen,omitempty"` // where this node listens for the others
+	Addr   string `json:"addr"`
+	Token  string `json:"token"`
+	// AllowUnencrypted accepts a cluster of both encrypted and unencrypted hosts.
+	AllowUnencrypted bool `json:"allow_unencrypted,omitempty"`
+}
 
 func (b *Backend) showStatus(r request) (Status, error) {
 	return b.Status.Overview(r.Context())
@@ -100,8 +104,8 @@ func (b *Backend) createJoinToken(r request) (JoinToken, error) {
 	return b.Membership.NewToken(r.Context())
 }
 
-func (b *Backend) joinCluster(r request, in joinRequest) (Cluster, error) {
-	return b.enterCluster(in.Listen, func() (Cluster, error) { return b.Membership.Join(r.Context(), in.Addr, in.Token) })
+func (b *Backend) joinCluster(r request, in JoinRequest) (Cluster, error) {
+	return b.enterCluster(in.Listen, func() (Cluster, error) { return b.Membership.Join(r.Context(), in.Addr, in.Token, in.AllowUnencrypted) })
 }
 
 func (b *Backend) setMode(r request, in ModeChange) (Cluster, error) {

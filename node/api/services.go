@@ -163,8 +163,9 @@ type ImageLibrary interface {
 	AllImages(ctx context.Context) ([]Image, error)
 	// FindImage returns the newest image of that name, preferably on this node.
 	FindImage(ctx context.Context, name string) (Image, error)
-	// CopyImage copies another node's image to this one, and returns its path here.
-	CopyImage(ctx context.Context, image Image) (path string, err error)
+	// CopyImage copies another node's image to this one, and returns its path here. guest, which may be empty, names
+	// the existing guest that will use it. Its setting counts like allowUnencrypted.
+	CopyImage(ctx context.Context, image Image, guest string, allowUnencrypted bool) (path string, err error)
 }
 
 // ClusterManager manages the cluster's members and their keys.
@@ -174,7 +175,7 @@ type ClusterManager interface {
 	// NewToken creates a token with which another node can join.
 	NewToken(ctx context.Context) (JoinToken, error)
 	// Join adds this node to the cluster of the node at addr.
-	Join(ctx context.Context, addr, token string) (Cluster, error)
+	Join(ctx context.Context, addr, token string, allowUnencrypted bool) (Cluster, error)
 	// Leave removes this node from its cluster.
 	Leave(ctx context.Context) error
 	// LeaveWarnings says what Leave would do with the cluster's settings.

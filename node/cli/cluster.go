@@ -26,8 +26,11 @@ func clusterCommand() *cli.Command {
 		{
 			Name: "join", Usage: "join the cluster of the node at ADDR:PORT", ArgsUsage: "[ADDR:PORT]",
 			Description: "ADDR:PORT defaults to the address in the token. A member needs no token to find another one at a\nnew address.",
-			Flags:       []cli.Flag{&cli.StringFlag{Name: "token", Usage: "join `TOKEN`, as printed by `vmctl cluster token` on that node"}, listen},
-			Action:      clusterJoin,
+			Flags: []cli.Flag{
+				&cli.StringFlag{Name: "token", Usage: "join `TOKEN`, as printed by `vmctl cluster token` on that node"}, listen,
+				switchFlag("allow-unencrypted", "mix encrypted and unencrypted hosts, although every host stores the cluster's and the backups' keys"),
+			},
+			Action: clusterJoin,
 		},
 		{Name: "status", Usage: "show the nodes and the witness", Action: clusterStatus},
 		clusterShutdownCommand(),
@@ -122,7 +125,8 @@ func clusterJoin(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	cluster, err := agentClient(c).JoinListening(c.Context, addr, token, c.String("listen"))
+	request := api.JoinRequest{Addr: addr, Token: token, Listen: c.String("listen"), AllowUnencrypted: c.Bool("allow-unencrypted")}
+	cluster, err := agentClient(c).JoinWith(c.Context, request)
 	if err != nil {
 		return err
 	}

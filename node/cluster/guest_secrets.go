@@ -13,9 +13,12 @@ func (p *Peers) SetEncryptionCheck(isStateEncrypted func() bool) {
 	p.Syncer.isStateEncrypted = isStateEncrypted
 }
 
+// IsStateEncrypted reports whether this node's state directory is known to be encrypted.
+func (p *Peers) IsStateEncrypted() bool { return p.Syncer.isStateEncrypted() }
+
 // WouldLoseEncryption reports whether a node's state directory is encrypted, and this node's is not.
 func (p *Peers) WouldLoseEncryption(from string) bool {
-	return p.Info(from).IsStateEncrypted && !p.Syncer.isStateEncrypted()
+	return p.Info(from).IsStateEncrypted && !p.IsStateEncrypted()
 }
 
 // guestsToStore returns the guest records of a message as this node may store them; see records.Guest.ToStore.

@@ -157,6 +157,14 @@ func (m *Members) certifyEnrolled(request transport.JoinRequest) (reply transpor
 	return reply, err
 }
 
+// CheckJoinToken fails if a request's token is invalid. It does not use the token up.
+func (m *Members) CheckJoinToken(request transport.JoinRequest) error {
+	return m.db.View(func(tx *store.Tx) error {
+		_, err := validToken(tx, request, false)
+		return err
+	})
+}
+
 // checkToken is like useToken, but leaves the token valid. It returns the node that has used it.
 func (m *Members) checkToken(request transport.JoinRequest) (usedBy string, err error) {
 	err = m.db.View(func(tx *store.Tx) error {
@@ -240,7 +248,8 @@ type Admission struct {
 
 // RequestAdmission asks the node at the given address to admit this node. guestNames are the
 // names of this node's guests.
-func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText string, guestNames []string) (Admission, error) {
+func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText string, guestNames []string, encryption transport.JoinEncryption,
+) (Admission, error) {
 	m.mu.Lock()
 	record, addr := m.record, m.addr
 	m.mu.Unlock()
@@ -262,7 +271,7 @@ func (m *Members) RequestAdmission(ctx context.Context, memberAddr, tokenText st
 	}
 	request := transport.JoinRequest{
 		Node: m.self, Addr: addr, Paths: m.ownPaths(), GuestNames: nameHashes(guestNames),
-		Protocol: protocol.Current, JoinFlags: protocol.OwnJoinFlags,
+		Protocol: protocol.Current, JoinFlags: protocol.OwnJoinFlags, JoinEncryption: encryption,
 	}
 	id, extraBytes, err := transport.JoinCluster(ctx, m.network, memberAddr, token, request)
 	if err != nil {

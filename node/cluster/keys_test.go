@@ -49,7 +49,7 @@ func startHost(t *testing.T, name string, sponsor *Members) *Members {
 	}
 	token, _, err := sponsor.NewJoinToken()
 	succeed(t, err)
-	admission, err := m.RequestAdmission(t.Context(), sponsor.addr, token, nil)
+	admission, err := m.RequestAdmission(t.Context(), sponsor.addr, token, nil, transport.JoinEncryption{})
 	succeed(t, err, m.Enter(admission, func(*store.Tx) error { return nil }), sponsor.ReplaceAuthority(), m.learn(sponsor.Keyring()))
 	return m
 }

@@ -30,8 +30,15 @@ type JoinRequest struct {
 	GuestNames []uint64        `msgpack:"guest_names,omitempty"`
 	Protocol   protocol.Number `msgpack:"protocol,omitempty"`
 	protocol.JoinFlags
+	JoinEncryption
 	// Installation is not sent. The admitting member chooses it for the certificate.
 	Installation uint64 `msgpack:"-"`
+}
+
+// JoinEncryption lets a member decide whether a join may mix encrypted and unencrypted hosts.
+type JoinEncryption struct {
+	IsStateEncrypted bool `msgpack:"state_encrypted,omitempty"`
+	AllowUnencrypted bool `msgpack:"allow_unencrypted,omitempty"`
 }
 
 // JoinReply admits a node to the cluster. Credentials holds the joining node's certificate and the

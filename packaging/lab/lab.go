@@ -177,7 +177,7 @@ func (l *Lab) Close() error {
 }
 
 // FormCluster powers on all three hosts and joins them into one cluster.
-func (l *Lab) FormCluster(ctx context.Context) error {
+func (l *Lab) FormCluster(ctx context.Context, joinFlags ...string) error {
 	for _, h := range l.hosts() {
 		if err := h.PowerOn(ctx); err != nil {
 			return err
@@ -190,7 +190,8 @@ func (l *Lab) FormCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := l.B.RunVmctl(ctx, "cluster", "join", l.A.Addr+":7440", "--token", strings.TrimSpace(token)); err != nil {
+	join := append([]string{"cluster", "join", l.A.Addr + ":7440", "--token", strings.TrimSpace(token)}, joinFlags...)
+	if _, err := l.B.RunVmctl(ctx, join...); err != nil {
 		return err
 	}
 	return l.AddWitness(ctx)

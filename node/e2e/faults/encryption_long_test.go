@@ -75,7 +75,7 @@ func TestLockedDirectoriesAreAwaited(t *testing.T) {
 		v.encrypt("state", s.A.StateDir())
 		v.encrypt("witness", s.Witness.Dir())
 		v.encrypt("pool", pool)
-		s.must(s.FormCluster(ctx))
+		s.must(s.FormCluster(ctx, "--allow-unencrypted"))
 		s.mustVmctl(s.A, "pool", "add", "big", "dir:"+pool)
 		s.startSmallGuest(s.A, "db", "--disk", "size=1M,pool=big")
 		s.startSmallGuest(s.B, "web", "--disk", "size=1M,replica-pool=big", "--protection", "restart")

@@ -93,7 +93,7 @@ func (s *Service) NewToken(ctx context.Context) (api.JoinToken, error) {
 }
 
 // Join adds this node to the cluster of the node at addr.
-func (s *Service) Join(ctx context.Context, addr, token string) (api.Cluster, error) {
+func (s *Service) Join(ctx context.Context, addr, token string, allowUnencrypted bool) (api.Cluster, error) {
 	addr, err := transport.AddrOrFromToken(addr, token, transport.JoinToken)
 	if err = cmp.Or(err, transport.CheckAddr(addr, transport.NodePort)); err != nil {
 		return api.Cluster{}, api.Errorf(api.Usage, "join: %v", err)
@@ -111,7 +111,7 @@ func (s *Service) Join(ctx context.Context, addr, token string) (api.Cluster, er
 	if err != nil {
 		return api.Cluster{}, err
 	}
-	mode, warnings, err := s.enter(ctx, addr, token)
+	mode, warnings, err := s.enter(ctx, addr, token, allowUnencrypted)
 	if err != nil {
 		return api.Cluster{}, err
 	}
@@ -136,13 +136,14 @@ func (s *Service) Join(ctx context.Context, addr, token string) (api.Cluster, er
 }
 
 // enter makes this node a member and replaces its users, tokens and services with the cluster's.
-func (s *Service) enter(ctx context.Context, addr, token string) (mode ha.TiebreakerMode, warnings []string, err error) {
+func (s *Service) enter(ctx context.Context, addr, token string, allowUnencrypted bool) (mode ha.TiebreakerMode, warnings []string, err error) {
 	defer s.Peers.Syncer.SuspendPeerRecordMerges()()
 	var names []string
 	for _, g := range s.Guests.List() {
 		names = append(names, g.Name())
 	}
-	admission, err := s.Peers.Members.RequestAdmission(ctx, addr, token, names)
+	encryption := transport.JoinEncryption{IsStateEncrypted: s.Peers.IsStateEncrypted(), AllowUnencrypted: allowUnencrypted}
+	admission, err := s.Peers.Members.RequestAdmission(ctx, addr, token, names, encryption)
 	clusterID, roster := admission.Roster()
 	var inherited, dropped []string
 	discard := func(tx *store.Tx) (err error) {
@@ -237,6 +238,9 @@ func (s *Service) ServeJoin(ctx context.Context, conn *wire.Conn, _ wire.Hello) 
 		}
 		if err := cmp.Or(s.checkPeerIsGone(ctx, request), s.checkPeerOwnsNoReplica(ctx, request)); err != nil {
 			return nil, err
+		}
+		if refusal := s.checkEncryption(request); refusal != nil {
+			return nil, cmp.Or(s.Peers.Members.CheckJoinToken(request), refusal) // a stranger must not learn which drives are readable
 		}
 		reply, err := s.Peers.Members.AdmitJoiningNode(request, conn.RemoteAddr(), s.mode(ctx))
 		if err != nil {
@@ -335,5 +339,5 @@ func (s *Service) checkMayJoin(ctx context.Context, request transport.JoinReques
 			return api.Errorf(api.Conflict, "node %s and the cluster both have a guest named %s; rename one with `vmctl vm rename`", request.Node, g.Name())
 		}
 	}
-	return nil
+	return s.checkEncryption(request)
 }

@@ -73,7 +73,7 @@ func testJoin(t *testing.T, a *agenttest.Agent) {
 	b.Must(b.DB.Update(func(tx *store.Tx) error {
 		return errorOf(records.SharedSettings.Put(tx, "user/eve", records.Setting{Value: []byte{1}}))
 	}))
-	joined, err := b.Membership.Join(t.Context(), addr, first)
+	joined, err := b.Membership.Join(t.Context(), addr, first, false)
 	b.Must(err)
 	if joined.ID != created.ID || len(joined.Members) != 2 {
 		t.Errorf("b joined %+v, want cluster %s with two members", joined, created.ID)
@@ -94,15 +94,15 @@ func testJoin(t *testing.T, a *agenttest.Agent) {
 	}
 
 	c := a.Site.AddHost("c")
-	c.WantRefusal(errorOf(c.Membership.Join(t.Context(), addr, second)), api.Conflict, "two nodes")
-	c.WantRefusal(errorOf(c.Membership.Join(t.Context(), addr, second)), api.Conflict, "If c replaces b")
+	c.WantRefusal(errorOf(c.Membership.Join(t.Context(), addr, second, false)), api.Conflict, "two nodes")
+	c.WantRefusal(errorOf(c.Membership.Join(t.Context(), addr, second, false)), api.Conflict, "If c replaces b")
 
 	replacement := a.Site.ReplaceHost("b")
-	c.WantRefusal(errorOf(replacement.Membership.Join(t.Context(), addr, first)), api.Unsafe, "used already")
+	c.WantRefusal(errorOf(replacement.Membership.Join(t.Context(), addr, first, false)), api.Unsafe, "used already")
 	if c.Peers.Members.Identity() != nil || replacement.Peers.Members.Identity() != nil {
 		t.Fatal("a refused node is a member")
 	}
-	c.Must(errorOf(replacement.Membership.Join(t.Context(), addr, second)))
+	c.Must(errorOf(replacement.Membership.Join(t.Context(), addr, second, false)))
 	// The first host may have restarted its agent many times, and the peer and the witness
 	// ignore a node whose boot count has gone down.
 	if boot := replacement.LeaseStatus().AgentStartCount; boot < firstBoot+1e9 {

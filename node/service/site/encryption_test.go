@@ -226,7 +226,7 @@ func TestSnapshotsStayOnEncryptedHosts(t *testing.T) {
 
 		s.B.SetEncrypted()
 		removeDead(s, s.B, s.A)
-		join(s.B, s.A)
+		clitest.MustRun(s.B, joinCommand(s.A)+" --allow-unencrypted")
 		wantSnapshot(false)
 
 		clitest.MustRun(s.A, "vmctl vm set db --allow-unencrypted")

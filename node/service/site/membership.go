@@ -25,8 +25,8 @@ func (m Membership) Init(ctx context.Context, name string) (api.Cluster, error) 
 }
 
 // Join tells the new host what it lacks.
-func (m Membership) Join(ctx context.Context, addr, token string) (api.Cluster, error) {
-	view, err := m.ClusterManager.Join(ctx, addr, token)
+func (m Membership) Join(ctx context.Context, addr, token string, allowUnencrypted bool) (api.Cluster, error) {
+	view, err := m.ClusterManager.Join(ctx, addr, token, allowUnencrypted)
 	if err != nil {
 		return view, err
 	}

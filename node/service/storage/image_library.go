@@ -112,7 +112,14 @@ func chooseImage(images []api.Image, self string) (api.Image, error) {
 }
 
 // CopyImage copies another node's image to this one, and returns its path here.
-func (l *ImageLibrary) CopyImage(ctx context.Context, image api.Image) (string, error) {
+func (l *ImageLibrary) CopyImage(ctx context.Context, image api.Image, guestName string, allowUnencrypted bool) (string, error) {
+	user, _ := l.Guests.LookupSpec(guestName)
+	if l.Peers.WouldLoseEncryption(image.Node) && !allowUnencrypted && !user.Protection.AllowUnencrypted {
+		return "", api.Errorf(api.Unsafe, "copy the image %s: node %s has it on encrypted storage, and node %s is not known to be encrypted",
+			image.Name, image.Node, l.Node).
+			WithHint("Use it on node %s, upload it to node %s, or give its guest --allow-unencrypted with `vmctl vm create` or `vmctl vm set`.", image.Node, l.Node)
+	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 

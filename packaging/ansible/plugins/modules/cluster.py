@@ -11,6 +11,7 @@ options:
   join: {description: Address and port of a member. Without it the cluster is created., type: str}
   witness: {description: Address and port of the cluster's witness., type: str}
   grown: {description: "Run `vmctl cluster grow`, so that more than two nodes can join. The module never shrinks a cluster.", type: bool, default: false}
+  allow_unencrypted: {description: Join although that mixes encrypted and unencrypted hosts., type: bool, default: false}
   token: {description: Token from that member or from the witness; needed only for a change., type: str}
   socket: {description: Socket of the agent., type: path, default: /run/vmctl/vmctl.sock}
 author: the maintainers of vmctl
@@ -26,14 +27,25 @@ from ansible_collections.vmctl.hosts.plugins.module_utils.agent import SOCKET, A
 
 def main():
     module = AnsibleModule(
-        dict(name=dict(required=True), join=dict(), witness=dict(), grown=dict(type="bool", default=False), token=dict(no_log=True), socket=SOCKET),
+        dict(
+            name=dict(required=True),
+            join=dict(),
+            witness=dict(),
+            grown=dict(type="bool", default=False),
+            allow_unencrypted=dict(type="bool", default=False),
+            token=dict(no_log=True),
+            socket=SOCKET,
+        ),
         mutually_exclusive=[("join", "witness")],
         supports_check_mode=True,
     )
     agent, wanted = Agent(module), module.params
     cluster = agent.call("GET", "/status")["cluster"]
     if not cluster and wanted["join"]:
-        cluster = agent.change("POST", "/cluster/join", dict(addr=wanted["join"], token=wanted["token"]))
+        request = dict(addr=wanted["join"], token=wanted["token"])
+        if wanted["allow_unencrypted"]:
+            request["allow_unencrypted"] = True
+        cluster = agent.change("POST", "/cluster/join", request)
     elif not cluster:
         cluster = agent.change("POST", "/cluster/init", dict(name=wanted["name"]))
     if cluster and cluster["name"] != wanted["name"]:

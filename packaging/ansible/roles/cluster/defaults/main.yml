@@ -4,3 +4,5 @@ vmctl_socket: /run/vmctl/vmctl.sock
 vmctl_witness: ""
 vmctl_witness_address: ""
 vmctl_witness_state_dir: /var/lib/vmctl-witness
+# Whether encrypted and unencrypted hosts may be mixed. Every host stores the cluster's and the backups' keys.
+vmctl_allow_unencrypted: false

@@ -12,4 +12,5 @@
     name: "{{ vmctl_cluster }}"
     join: "{{ (vmctl_theirs.members | selectattr('name', '==', vmctl_theirs.self) | first).addr if vmctl_theirs else vmctl_first }}"
     token: "{{ vmctl_token.stdout | default(omit, true) }}"
+    allow_unencrypted: "{{ vmctl_allow_unencrypted }}"
     socket: "{{ vmctl_socket }}"
