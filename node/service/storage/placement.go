@@ -187,7 +187,7 @@ func (s *Service) ReplicaSpace(node, name string) (space admission.FreeDiskSpace
 	case status.Problem != "":
 		return space, name, api.Errorf(api.Conflict, "pool %s is unavailable on node %s: %s", status.Name, node, status.Problem)
 	}
-	return admission.FreeDiskSpace{Node: PoolLabel(status.Name, node), Free: max(status.Free-status.Owed, 0)}, status.Name, nil
+	return admission.FreeDiskSpace{Node: PoolLabel(status.Name, node), Free: max(status.Free-status.Owed, 0), Owed: status.Owed}, status.Name, nil
 }
 
 // PoolLabel names a pool of a node in messages about free space.
@@ -219,12 +219,14 @@ func (s *Service) localDemands(ctx context.Context, spec specs.Spec, images vm.S
 		if err := images.CheckFileSizeLimit(groups[name], pool.ExistingFile(name, cmp.Or(dir, s.StateDir))); err != nil {
 			return nil, service.SpecError(err)
 		}
-		free, err := s.Space.UnreservedBytes(cmp.Or(dir, pool.LocalDir(s.StateDir)))
+		dir = cmp.Or(dir, pool.LocalDir(s.StateDir))
+		free, err := s.Space.UnreservedBytes(dir)
 		if err != nil {
 			return nil, err
 		}
 		required, _ := images.RequiredSpace(groups[name])
-		needs = append(needs, admission.DiskSpaceDemand{FreeDiskSpace: admission.FreeDiskSpace{Node: PoolLabel(name, s.Node), Free: free}, Required: required})
+		space := admission.FreeDiskSpace{Node: PoolLabel(name, s.Node), Free: free, Owed: s.Guests.OwedBytes(dir)}
+		needs = append(needs, admission.DiskSpaceDemand{FreeDiskSpace: space, Required: required})
 	}
 	return needs, nil
 }
