@@ -13,7 +13,7 @@ func TopicOf(e api.Event) (topic string, isAudit bool) {
 	switch e.Kind {
 	case EventCallRequested:
 		return strings.Join([]string{e.Detail["user"], e.Detail["method"], routeOf(e.Detail["path"]), withoutDigits(e.VM)}, " "), true
-	case EventCallRefused, EventCallFailed, LoginFailed, EventOmittedSummary, "login", "login-locked", "account-changed", "console-changed":
+	case EventCallRefused, EventCallFailed, LoginFailed, EventOmittedSummary, "login", "login-locked", "login-revoked", "account-changed", "console-changed":
 		return e.Kind, true
 	}
 	return "", false

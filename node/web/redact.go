@@ -25,7 +25,7 @@ type redactor struct {
 }
 
 // adminEvents are the kinds of events that name objects which only an admin can list.
-var adminEvents = []string{"account-changed", "login", "login-failed", "login-locked", "events-omitted", "backup-place-added", "backup-place-removed"}
+var adminEvents = []string{"account-changed", "login", "login-failed", "login-locked", "login-revoked", "events-omitted", "backup-place-added", "backup-place-removed"}
 
 // proseKeys are the keys of the values that may quote an error.
 var proseKeys = []string{"message", "hint", "text", "reason", "summary", "warnings", "error", "problem", "failed", "failure", "broken", "away"}

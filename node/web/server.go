@@ -121,6 +121,9 @@ func (s *Server) serve(options api.ConsoleOptions) error {
 	}
 	s.served, s.stop = options, task.Start(context.Background(), func(ctx context.Context) {
 		defer listener.Close()
+		defer task.Start(ctx, func(ctx context.Context) {
+			task.Every(ctx, ssoConfirmInterval, func() { s.confirmSSOSessions(ctx) })
+		})()
 		server := &http.Server{
 			Handler: s.handler(), ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 32 << 10,
 			BaseContext: func(net.Listener) context.Context { return ctx }, ErrorLog: slog.NewLogLogger(s.Log.Handler(), slog.LevelDebug),

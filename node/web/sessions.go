@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"vmctl/node/api"
+	"vmctl/node/web/sso"
 )
 
 // Lifetimes and limits of logins.
@@ -43,6 +44,7 @@ type session struct {
 	kind    sessionKind
 	basis   string // the account's basis or the revision of single sign-on at the login; a change ends the session
 	expires time.Time
+	grant   *sso.Grant // of an ssoSession; only confirmSSOSessions uses it
 }
 
 type sessionKind int
@@ -83,9 +85,13 @@ func (k *Authenticator) NewLoginLinkSecret() string {
 
 // EndSession invalidates the session with the given secret.
 func (k *Authenticator) EndSession(sessionSecret string) {
+	k.endSessionByHash(hashSecret(sessionSecret))
+}
+
+func (k *Authenticator) endSessionByHash(sum string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	delete(k.sessions, hashSecret(sessionSecret))
+	delete(k.sessions, sum)
 }
 
 // EndAllSessions invalidates all sessions and login links.

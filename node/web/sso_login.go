@@ -166,7 +166,7 @@ func (s *Server) startSSOSession(w http.ResponseWriter, r *http.Request, setting
 	}
 	s.record("login", fmt.Sprintf("%s logged in from %s with the role %s, as the subject %.255q of %s",
 		who.Name, clientAddrOf(r), RoleDisplayName(who.Role), user.Subject, settings.Provider.Issuer))
-	secret := s.startSession(session{Principal: who, kind: ssoSession, basis: settings.Revision}, SessionLifetime)
+	secret := s.startSession(session{Principal: who, kind: ssoSession, basis: settings.Revision, grant: user.Grant}, SessionLifetime)
 	http.SetCookie(w, sessionCookie(r, secret, int(SessionLifetime.Seconds())))
 	return who, nil
 }

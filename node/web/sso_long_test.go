@@ -21,7 +21,9 @@ func TestSSOWithGlewlwyd(t *testing.T) {
 			s.set(settings)
 			prompt, browser := s.begin()
 			back := provider.Approve(prompt.URL)
-			s.wantAnna(s.comeBack(back, browser, ""))
+			session := s.comeBack(back, browser, "")
+			s.confirmSSOSessions(t.Context())
+			s.wantAnna(session)
 			s.comeBack(back, browser, "already used")
 
 			// Neither a used code nor that of another login is accepted under a new state.
@@ -44,8 +46,14 @@ func TestSSOWithGlewlwyd(t *testing.T) {
 			}
 			provider.Approve(prompt.URL)
 			s.want(http.StatusUnauthorized, "POST /sso/poll", "", nil)
-			s.wantAnna(poll())
+			session = poll()
+			s.confirmSSOSessions(t.Context())
+			s.wantAnna(session)
 			s.want(http.StatusUnauthorized, "POST /sso/poll", "", browser)
+
+			provider.RemoveAnnasGroups()
+			s.confirmSSOSessions(t.Context())
+			s.want(http.StatusUnauthorized, "GET /v1/vms", "", session)
 		})
 	}
 }

@@ -37,14 +37,15 @@ func (l *CodeLogin) Finish(ctx context.Context, query url.Values) (Identity, err
 	case query.Has("error"):
 		return Identity{}, &refusal{Code: query.Get("error"), Description: query.Get("error_description")}
 	}
-	token, err := p.client(l.redirectURI).Exchange(p.transport.attach(ctx), query.Get("code"), oauth2.VerifierOption(l.verifier))
+	client := p.client(l.redirectURI)
+	token, err := client.Exchange(p.transport.attach(ctx), query.Get("code"), oauth2.VerifierOption(l.verifier))
 	if err != nil {
 		return Identity{}, p.requestError("redeem the authorization code", err)
 	}
-	return p.identify(ctx, token, l.nonce)
+	return p.identify(ctx, client, token, l.nonce)
 }
 
-// Retry returns a new login that avoids the error of Finish, or nil if there is none. A login is retried at most once.
+// Retry returns a new login that avoids the error of Finish, or nil if there is none. Each retry asks for fewer scopes.
 func (l *CodeLogin) Retry(err error) *CodeLogin {
 	narrower := l.provider.withFewerScopes(err)
 	if narrower == nil {

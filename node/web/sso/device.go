@@ -90,5 +90,8 @@ func (l *DeviceLogin) Poll(ctx context.Context) (Identity, error) {
 	case err != nil:
 		return Identity{}, l.provider.requestError("redeem the device code", err)
 	}
-	return l.provider.identify(ctx, token, "")
+
+	client := l.provider.client("")
+	client.Endpoint.AuthStyle = l.request.AuthStyle
+	return l.provider.identify(ctx, client, token, "")
 }

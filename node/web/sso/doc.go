@@ -4,5 +4,5 @@
 //   - An Identity comes only from an unexpired ID token that the provider has signed for this client.
 //   - An address that the provider calls unverified is never among the groups of an Identity.
 //   - Every request, and every address to which a user is sent, uses HTTPS.
-//   - The provider is contacted only during a call, and none of its tokens is kept.
+//   - The provider is contacted only during a call, and its tokens are kept only in memory, in a Grant.
 package sso

@@ -22,11 +22,18 @@ type Identity struct {
 	// Unverified holds the values of the groups claim instead of Groups if the provider has not verified them.
 	// Anybody may have entered such an address.
 	Unverified []string
+
+	Grant *Grant
 }
 
-// identify verifies the ID token of a token response. nonce is empty in the device flow, which has none.
-func (p *Provider) identify(ctx context.Context, token *oauth2.Token, nonce string) (Identity, error) {
+func idTokenOf(token *oauth2.Token) string {
 	raw, _ := token.Extra("id_token").(string)
+	return raw
+}
+
+// identify verifies the ID token of a token response to client. nonce is empty in the device flow and after a refresh.
+func (p *Provider) identify(ctx context.Context, client *oauth2.Config, token *oauth2.Token, nonce string) (Identity, error) {
+	raw := idTokenOf(token)
 	if raw == "" {
 		return Identity{}, errors.New("the provider has sent no ID token: allow the scope openid for this client")
 	}
@@ -61,10 +68,11 @@ func (p *Provider) identify(ctx context.Context, token *oauth2.Token, nonce stri
 	}
 
 	name := cmp.Or(all.text("preferred_username"), all.text("email"), all.text("name"), id.Subject)
+	grant := &Grant{provider: p, client: client, token: token, subject: id.Subject, expires: id.Expiry}
 	if !p.config.trusts(verifications) {
-		return Identity{Subject: id.Subject, Name: name, Unverified: groups}, nil
+		return Identity{Subject: id.Subject, Name: name, Unverified: groups, Grant: grant}, nil
 	}
-	return Identity{Subject: id.Subject, Name: name, Groups: groups}, nil
+	return Identity{Subject: id.Subject, Name: name, Groups: groups, Grant: grant}, nil
 }
 
 func (p *Provider) userInfo(ctx context.Context, token *oauth2.Token, subject string) (all claims, _ error) {

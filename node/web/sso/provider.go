@@ -69,6 +69,9 @@ func Discover(ctx context.Context, config Config) (_ *Provider, err error) {
 	if len(wanted) == 0 { // some providers refuse a scope that they do not know
 		wanted = slices.DeleteFunc([]string{"profile", "email", "groups"}, func(s string) bool { return !slices.Contains(metadata.Scopes, s) })
 	}
+	if slices.Contains(metadata.Scopes, oidc.ScopeOfflineAccess) { // without it, many providers issue no refresh token
+		wanted = append(slices.Clone(wanted), oidc.ScopeOfflineAccess)
+	}
 	for _, scope := range wanted {
 		if !slices.Contains(p.scopes, scope) {
 			p.scopes = append(p.scopes, scope)
@@ -77,21 +80,24 @@ func Discover(ctx context.Context, config Config) (_ *Provider, err error) {
 	return p, nil
 }
 
-// withFewerScopes returns a provider that does not ask for the scope groups, or nil if that is no remedy for err.
-// Keycloak advertises the scopes of all its clients, but refuses those that this client lacks. Scopes that the user
-// has configured are never left out.
+// withFewerScopes returns a provider that asks for one optional scope less, or nil if that is no remedy for err.
+// Keycloak advertises the scopes of all its clients, but refuses those that this client lacks, and answers not_allowed for a
+// user who may have no offline token. Scopes that the user has configured are never left out.
 func (p *Provider) withFewerScopes(err error) *Provider {
 	refused, isRefusal := errors.AsType[*refusal](err)
-	if !isRefusal || refused.Code != invalidScope {
-		return nil
-	}
-	if len(p.config.Scopes) > 0 || !slices.Contains(p.scopes, "groups") {
+	if !isRefusal {
 		return nil
 	}
 
-	narrower := *p
-	narrower.scopes = slices.DeleteFunc(slices.Clone(p.scopes), func(scope string) bool { return scope == "groups" })
-	return &narrower
+	optional := map[string][]string{invalidScope: {oidc.ScopeOfflineAccess, "groups"}, "not_allowed": {oidc.ScopeOfflineAccess}}
+	for _, scope := range optional[refused.Code] {
+		if slices.Contains(p.scopes, scope) && !slices.Contains(p.config.Scopes, scope) {
+			narrower := *p
+			narrower.scopes = slices.DeleteFunc(slices.Clone(p.scopes), func(other string) bool { return other == scope })
+			return &narrower
+		}
+	}
+	return nil
 }
 
 func (p *Provider) client(redirectURI string) *oauth2.Config {
@@ -115,8 +121,10 @@ type transport struct {
 
 // attach returns a context with which the libraries use t.
 func (t transport) attach(ctx context.Context) context.Context {
-	return oidc.ClientContext(ctx, &http.Client{Transport: t, Timeout: requestTimeout})
+	return oidc.ClientContext(ctx, t.client())
 }
+
+func (t transport) client() *http.Client { return &http.Client{Transport: t, Timeout: requestTimeout} }
 
 func (t transport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if r.URL.Scheme != "https" {

@@ -66,13 +66,13 @@ func Start(t *testing.T, listener net.Listener, authMethod string, redirectURIs 
 	p.call("POST", "/api/mod/plugin/", object{"module": "oidc", "name": "oidc", "parameters": object{
 		"iss": p.Issuer, "jwt-type": "rsa", "jwt-key-size": "256", "key": key, "cert": p.run("openssl", "rsa", "-in", "key", "-pubout"), "jwks-show": true,
 		"access-token-duration": 600, "refresh-token-duration": 600, "code-duration": 600, "allowed-scope": []string{"openid"}, "subject-type": "public",
-		"auth-type-code-enabled": true, "auth-type-id-token-enabled": true, "pkce-allowed": true, "name-claim": "mandatory",
+		"auth-type-refresh-enabled": true, "auth-type-code-enabled": true, "auth-type-id-token-enabled": true, "pkce-allowed": true, "name-claim": "mandatory",
 		"auth-type-device-enabled": true, "device-authorization-expiration": 600, "device-authorization-interval": 1,
 		"claims": []object{{"name": "groups", "user-property": "groups", "type": "string", "mandatory": true}},
 	}})
 	p.call("POST", "/api/client/", object{
 		"client_id": ClientID, "confidential": true, "client_secret": ClientSecret, "enabled": true, "redirect_uri": redirectURIs, "scope": []string{},
-		"authorization_type": []string{"code", "device_authorization"}, "token_endpoint_auth_method": []string{authMethod},
+		"authorization_type": []string{"code", "device_authorization", "refresh_token"}, "token_endpoint_auth_method": []string{authMethod},
 	})
 	p.call("POST", "/api/user/", object{
 		"username": "anna", "name": "anna", "password": "password", "enabled": true, "scope": []string{"openid", "g_profile"}, "groups": []string{"it", "staff"},
@@ -85,6 +85,12 @@ func Start(t *testing.T, listener net.Listener, authMethod string, redirectURIs 
 // Approve opens a login or verification page as anna, confirms it, and returns where the provider sends her.
 func (p *Provider) Approve(page string) string {
 	return p.call("GET", strings.TrimPrefix(page, p.Front.URL)+"&g_continue", nil).Get("Location")
+}
+
+// RemoveAnnasGroups is how an admin ends her sessions, because Glewlwyd refreshes the tokens of a disabled user.
+func (p *Provider) RemoveAnnasGroups() {
+	p.logIn("admin")
+	p.call("PUT", "/api/user/anna", object{"name": "anna", "enabled": true, "scope": []string{"openid", "g_profile"}})
 }
 
 func (p *Provider) startServer(origin string) {
