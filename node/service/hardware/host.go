@@ -18,9 +18,12 @@ import (
 // Service knows which virtual hardware this host and its guests' partners can run.
 type Service struct {
 	service.Base
-	Host          vm.Host // its Accel is set only if the user has chosen one, so use For
-	QEMUVersion   string  // for display
-	DryRun        *vm.QEMUDryRunChecker
+	Host        vm.Host // its Accel is set only if the user has chosen one, so use For
+	QEMUVersion string  // for display
+	DryRun      *vm.QEMUDryRunChecker
+	// RememberedCapabilities returns those of a node that has not answered since this agent started.
+	RememberedCapabilities func(node string) specs.QEMUCapabilities
+
 	accelerator   AcceleratorSource
 	prerequisites func(specs.Spec) error // see vm.Platform.CheckPrerequisites
 }

@@ -29,7 +29,10 @@ func (s *Service) CheckPartnerSupports(verb string, spec specs.Spec) error {
 func (s *Service) WithPartner(host vm.Host, uuid string) vm.Host {
 	partner := s.Peers.PartnerOf(uuid)
 	for _, node := range s.Peers.Names() {
-		info := s.Peers.Info(node)
+		info, hasAnswered := s.Peers.KnownInfo(node)
+		if !hasAnswered {
+			info.QEMU = s.RememberedCapabilities(node)
+		}
 		if node == partner {
 			host.HasPeer, host.PeerCapabilities = true, info.QEMU
 		} else {

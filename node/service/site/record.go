@@ -8,6 +8,7 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/events"
 	"vmctl/node/metrics"
+	"vmctl/vm/specs"
 )
 
 // hostRecord is what the site remembers of one host.
@@ -24,6 +25,8 @@ type hostRecord struct {
 	Thresholds metrics.Thresholds  `msgpack:"thresholds"`
 	Console    *api.ConsoleOptions `msgpack:"console,omitempty"`
 	Inventory  inventory           `msgpack:"inventory"`
+	// QEMU lets the others choose a new guest's hardware while the host is off.
+	QEMU specs.QEMUCapabilities `msgpack:"qemu,omitempty"`
 
 	IsConsoleOff bool `msgpack:"console_off,omitempty"` // the host does not follow the others' consoles either
 }

@@ -18,6 +18,7 @@ import (
 	"vmctl/node/service/storage"
 	"vmctl/node/task"
 	"vmctl/store/mounts"
+	"vmctl/vm/specs"
 	"vmctl/vm/wait"
 )
 
@@ -39,6 +40,7 @@ type Deps struct {
 	Console           func() (*api.ConsoleOptions, error)
 	IsConsoleDisabled func() (bool, error)
 	BackupDirs        func() ([]string, error)
+	Capabilities      func() specs.QEMUCapabilities
 }
 
 // Service publishes this host's record, and follows those of the others.
@@ -217,7 +219,13 @@ func (s *Service) describeSelf(published *hostRecord) (hostRecord, facts, error)
 		f.certificate = console.Certificate
 	}
 
+	qemu := s.deps.Capabilities()
+	if !qemu.TCG.FeaturesKnown() { // QEMU has not been probed yet
+		qemu = previous.QEMU
+	}
+
 	return hostRecord{
+		QEMU: qemu,
 		Node: s.Node, ID: s.settings.identity.ID, Since: s.settings.identity.Since,
 		Notify: file.Notify.WithFileContents(previous.Notify), Thresholds: file.Thresholds, Console: console,
 		Inventory: takeInventory(f, previous.Inventory), IsConsoleOff: console == nil && (isDisabled || s.settings.identity.KeepsConsoleOff),

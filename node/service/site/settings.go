@@ -3,6 +3,7 @@ package site
 import (
 	"crypto/rand"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"vmctl/node/metrics"
 	"vmctl/node/records"
 	"vmctl/store"
+	"vmctl/vm/specs"
 )
 
 // File holds the sections of this host's config file that the site remembers.
@@ -106,6 +108,16 @@ func (s *Settings) HasOnlyOwnTargets() bool { return overridesSite(s.file.Notify
 
 // Thresholds returns those of this host's alarms.
 func (s *Settings) Thresholds() metrics.Thresholds { return s.current.Load().thresholds }
+
+// CapabilitiesOf returns what the QEMU of another node's present host has last offered. It is empty if that is unknown.
+func (s *Settings) CapabilitiesOf(node string) specs.QEMUCapabilities {
+	_, others, _ := s.readHosts() // Service.Run logs an error
+	i := slices.IndexFunc(others, func(host hostRecord) bool { return host.Node == node && !host.isReplaced() })
+	if i < 0 {
+		return specs.QEMUCapabilities{}
+	}
+	return others[i].QEMU
+}
 
 // Consoles returns the options with which the other hosts have enabled their web consoles.
 func (s *Settings) Consoles() []api.ConsoleOptions { return s.current.Load().consoles }
