@@ -8,13 +8,10 @@ import (
 	"slices"
 	"time"
 
-	"vmctl/node/guest"
 	"vmctl/node/offsite"
-	"vmctl/node/records"
 	"vmctl/node/service/snapshots"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
-	"vmctl/vm/specs"
 )
 
 // pointsPerRPO leaves two thirds of the RPO for a point to be taken and sent, and for a cut of the line.
@@ -31,39 +28,6 @@ type outbox struct {
 	answered  string // the last MoveRequest
 	refused   string // a point that the other site has, and did not acknowledge again
 	lastRead  reading
-}
-
-// rereadPause is how many times longer than its last point took a stopped guest is left alone, if only a read can show a change.
-const rereadPause = 20
-
-// reading describes the last point that this agent has taken.
-type reading struct {
-	point    string
-	revision records.GuestRecordRevision // which every start, restore and change of owner raises
-	until    time.Time
-	watches  []func() error // each fails once another program has written to a disk
-}
-
-// watchDisks precedes the reading of a stopped guest's disks. It notices most writes to those that have no change token.
-func watchDisks(g *guest.Guest) (watches []func() error) {
-	for _, d := range g.Spec().Disks {
-		if !g.IsRunning() && !hasChangeToken(g, d) {
-			watches = append(watches, g.WatchForWriters(d))
-		}
-	}
-	return watches
-}
-
-// stillHolds reports whether a stopped guest equals the point, unless another program has written to its disks lately.
-func (r reading) stillHolds(g *guest.Guest, point snapshot.Snapshot) bool {
-	wasJustWritten := func(d specs.Disk) bool { return hasChangeToken(g, d) && g.DiskFileChangeToken(d) == "" }
-	if slices.ContainsFunc(g.Spec().Disks, wasJustWritten) {
-		return false
-	}
-
-	isCurrent := r.point == point.ID && r.revision == *g.State().Record().Revision() && time.Now().Before(r.until)
-	hasFailed := func(watch func() error) bool { return watch() != nil }
-	return isCurrent && snapshots.IsUnchangedWhereKnown(g, point) && !slices.ContainsFunc(r.watches, hasFailed)
 }
 
 // sendPoints sends for as long as this site holds the guest. It takes a point only while the other site is connected, so that
@@ -92,7 +56,7 @@ func (w *worker) sendPoints(ctx context.Context) {
 		case time.Now().Before(out.retryAt):
 		case st.claim.IsHeld() && st.guest != nil && theirs.Stage == offsite.Released && st.rpo() > 0 && (isResuming || time.Now().After(out.nextAt)):
 			_, err := w.sendPoint(ctx, st, now.session, nil, func(int64) {})
-			w.concludeAttempt(ctx, st, err)
+			w.concludeAttempt(ctx, st, cmp.Or(err, out.lastRead.whyLate(st.rpo())))
 		case !st.claim.IsOwn && handover != "" && theirs.Stage == offsite.Known && theirs.Newest != handover:
 			w.concludeAttempt(ctx, st, w.resend(ctx, st, now.session))
 			out.retryAt = time.Now().Add(offsite.Heartbeat)
@@ -133,15 +97,17 @@ func (w *worker) sendPoint(ctx context.Context, st standing, session *offsite.Se
 	switch i := slices.IndexFunc(own, func(p snapshot.Snapshot) bool { return p.ID == wanted && p.ID != out.delivered }); {
 	case i >= 0:
 		point, taken = own[i], own[i].Time
-	case point.ID != out.refused && (snapshots.IsUnchanged(st.guest, point) || out.lastRead.stillHolds(st.guest, point)):
+	case point.ID != out.refused && snapshots.IsUnchanged(st.guest, point):
 		out.nextAt = taken.Add(st.rpo() / pointsPerRPO)
+	case point.ID != out.refused && out.lastRead.stillHolds(st.guest, point, st.rpo()):
+		out.nextAt, taken = taken.Add(st.rpo()/pointsPerRPO), out.lastRead.lastEqual()
 	default:
-		revision := *st.guest.State().Record().Revision()
-		watches := watchDisks(st.guest)
-		if point, err = w.Snapshots.TakeRecoveryPoint(ctx, st.guest, point.ID, func(read int64) { show(offsite.Activity{ReadBytes: read}) }); err != nil {
+		read := beginReading(st.guest)
+		if point, err = w.Snapshots.TakeRecoveryPoint(ctx, st.guest, point.ID, func(n int64) { show(offsite.Activity{ReadBytes: n}) }); err != nil {
 			return point, fmt.Errorf("take a recovery point: %w", err)
 		}
-		out.lastRead = reading{point.ID, revision, time.Now().Add(rereadPause * time.Since(taken)), watches}
+		read.point, read.took = point.ID, time.Since(read.began)
+		out.lastRead = read
 		out.nextAt, taken = taken.Add(st.rpo()/pointsPerRPO), point.Time
 		w.removeLocalPoints(ctx, point.ID, theirs.Newest)
 		onProgress(0) // a move's patience with the line begins after the reading

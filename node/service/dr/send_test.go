@@ -6,12 +6,20 @@ import (
 	"testing"
 	"time"
 
+	"vmctl/node/guest"
 	"vmctl/node/service/agenttest"
 	"vmctl/snapshot"
 	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
+
+// slowReading has just begun, and took ten minutes.
+func slowReading(g *guest.Guest, point snapshot.Snapshot) reading {
+	r := beginReading(g)
+	r.point, r.took = point.ID, 10*time.Minute
+	return r
+}
 
 func TestAFileThatWasJustWrittenIsReadAgain(t *testing.T) {
 	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
@@ -21,10 +29,10 @@ func TestAFileThatWasJustWrittenIsReadAgain(t *testing.T) {
 
 		// The file was too new for a change token when the point was taken, and is so again.
 		point := snapshot.Snapshot{Record: snapshot.Record{ID: "POINT", Spec: g.Spec(), RunState: string(vm.StateStopped), Files: []string{""}}}
-		last := reading{point.ID, *g.State().Record().Revision(), time.Now().Add(time.Hour), nil}
+		last := slowReading(g, point)
 		n.Must(os.WriteFile(g.DiskFile(g.Spec().Disks[0]).Path, []byte("changed"), 0o600))
 
-		if last.stillHolds(g, point) {
+		if last.stillHolds(g, point, time.Hour) {
 			t.Error("the earlier point counts as a copy of the changed disk")
 		}
 	})
@@ -37,14 +45,37 @@ func TestAWatchedDiskIsReadAgainAfterAWrite(t *testing.T) {
 		n.Must(os.WriteFile(shared, nil, 0o600))
 
 		point := snapshot.Snapshot{Record: snapshot.Record{ID: "POINT", Spec: g.Spec(), RunState: string(vm.StateStopped)}}
-		last := reading{point.ID, *g.State().Record().Revision(), time.Now().Add(time.Hour), []func() error{disk.WatchForWriters(shared)}}
-		if !last.stillHolds(g, point) {
+		last := slowReading(g, point)
+		last.watches = append(last.watches, disk.WatchForWriters(shared))
+		if !last.stillHolds(g, point, time.Hour) {
 			t.Error("an unchanged disk is read again")
 		}
 
 		n.Must(os.WriteFile(shared, []byte("changed"), 0o600))
-		if last.stillHolds(g, point) {
+		if last.stillHolds(g, point, time.Hour) {
 			t.Error("the earlier point counts as a copy of the changed disk")
+		}
+	})
+}
+
+func TestCopyOfAStoppedGuestOnRBDIsAsOldAsItsReading(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		g := n.Guests.Get(n.MustCreate(agenttest.Spec("till", specs.ProtectNone)))
+		point := snapshot.Snapshot{Record: snapshot.Record{ID: "POINT", Spec: g.Spec(), RunState: string(vm.StateStopped)}}
+		last := slowReading(g, point)
+		last.isBlind = true
+
+		time.Sleep(time.Hour / pointsPerRPO)
+		if !last.stillHolds(g, point, time.Hour) || !last.lastEqual().Equal(last.began) {
+			t.Errorf("the disks are read again, or the copy counts as one from %v", last.lastEqual())
+		}
+
+		time.Sleep(time.Hour / pointsPerRPO)
+		if last.stillHolds(g, point, time.Hour) || last.whyLate(time.Hour) != nil {
+			t.Error("the disks are not read again within the RPO")
+		}
+		if !last.stillHolds(g, point, time.Minute) || last.whyLate(time.Minute) == nil {
+			t.Error("the disks are read for an RPO that cannot be kept, or nothing says why the copy is late")
 		}
 	})
 }
