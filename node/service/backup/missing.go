@@ -102,7 +102,7 @@ type removals struct {
 
 // removedText returns the event message for a deleted backup.
 func removedText(t storedBackup, by string) string {
-	return fmt.Sprintf("the backup of %s of %s is removed from place %s%s (backup %s, origin %s)",
+	return fmt.Sprintf("the backup of %s of %s is removed from target %s%s (backup %s, origin %s)",
 		t.Spec.Name, localtime.Format(t.Time), t.target.Name, by, t.ID, t.origin)
 }
 

@@ -101,7 +101,7 @@ func (m *Maintainer) removeDamagedBackup(ctx context.Context, target, key string
 		return err
 	}
 	m.needsPrune.Store(target, true)
-	m.Journal.Record(events.Info, "backup-removed", "", fmt.Sprintf("the damaged record %s is removed from place %s by its user", key, target),
+	m.Journal.Record(events.Info, "backup-removed", "", fmt.Sprintf("the damaged record %s is removed from target %s by its user", key, target),
 		records.DetailTarget, target, records.DetailUnlisted, key)
 	rows, err := m.catalog.guestStatuses("")
 	for _, r := range rows { // the record's guest is unknown, so check whether any guest's newest backup is now gone
