@@ -119,6 +119,8 @@ type Backup struct {
 	Origin   string `json:"origin"`
 	OriginID string `json:"origin_id"`
 	Foreign  bool   `json:"foreign"` // written by another cluster
+
+	Suspect bool `json:"suspect,omitempty"` // read from a replica that was later found to differ, so it may be damaged
 }
 
 // BackupList holds the backups on all reachable targets. Its field Away maps the name of each
@@ -127,7 +129,7 @@ type BackupList struct {
 	Backups []Backup          `json:"backups"`
 	Away    map[string]string `json:"away,omitempty"`
 
-	Warnings []string `json:"warnings,omitempty"` // warnings about missing backups
+	Warnings []string `json:"warnings,omitempty"` // warnings about missing and suspect backups
 	Places   []string `json:"places,omitempty"`   // the names of the targets that are not read-only
 }
 

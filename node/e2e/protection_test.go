@@ -110,7 +110,7 @@ func TestVerify(t *testing.T) {
 	if len(disks) == 0 {
 		t.Fatal("the replica has no disks")
 	}
-	corrupted, at := corruptByte(t, b.B, disks[0])
+	corrupted, at := corruptByte(t, b.B, disks[0], 5000)
 	began := time.Now()
 	// The peer forwards the request to the owner.
 	out, err = b.B.RunVmctl(t.Context(), "--output", "json", "vm", "verify", lab.GuestName)
@@ -149,7 +149,7 @@ func TestVerify(t *testing.T) {
 
 // corruptByte changes a byte near the end of a replica's disk, where the guest does not write. Like a failing drive, it raises no
 // event and leaves the modification time, either of which would have the agent rebuild the replica at once.
-func corruptByte(t *testing.T, partner *lab.Host, path string) (corrupted byte, at int64) {
+func corruptByte(t *testing.T, partner *lab.Host, path string, beforeEnd int64) (corrupted byte, at int64) {
 	t.Helper()
 	defer suspendAgent(t, partner)()
 	file, err := os.OpenFile(path, os.O_RDWR, 0)
@@ -166,7 +166,7 @@ func corruptByte(t *testing.T, partner *lab.Host, path string) (corrupted byte, 
 	if err != nil {
 		t.Fatal(err)
 	}
-	at = info.Size() - 5000
+	at = info.Size() - beforeEnd
 	image[at] ^= 0x55
 	corrupted = image[at]
 

@@ -64,6 +64,8 @@ type Guest struct {
 	BootMTUs specs.BootMTUs `msgpack:"boot_mtus,omitempty" json:",omitempty"`
 	// BootedAt is when the guest last booted or was restored. It lasts through migrations, and failovers that resume.
 	BootedAt time.Time `msgpack:"booted_at,omitempty" json:",omitzero"`
+	// VerifiedAt is when the last complete verification of the replica began, on whichever owner.
+	VerifiedAt time.Time `msgpack:"verified_at,omitempty" json:",omitzero"`
 	// HoldsAutostart is set until the first boot of a guest whose original may run in another cluster.
 	HoldsAutostart bool `msgpack:"holds_autostart,omitempty" json:",omitempty"`
 	// AfterShutdown is set once the running guest has been asked to shut down, and is nevertheless meant to run. Like that

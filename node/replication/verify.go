@@ -150,6 +150,7 @@ func (s *replicaVerifier) verifyMemory(ctx context.Context, p *checkpoint.Protec
 	}
 	if found.Differed > 0 || found.TrackerMissedWrite {
 		v.State = model.VerifyRepaired
+		s.recordDoubt()
 	}
 	if errors.Is(err, replica.ErrCompareUnavailable) || errors.Is(err, replica.ErrLinkLost) {
 		return model.Errorf(model.Conflict, "verify the replica of %s: %v", v.VM, err).WithHint("Try again.")
@@ -186,9 +187,28 @@ func (s *replicaVerifier) awaitRepair(ctx context.Context, p *checkpoint.Protect
 func (s *replicaVerifier) onReplicaDiffers(ranges []mirror.DiskRange) {
 	name := s.guest.Name()
 	s.guest.MarkReplicaDiffers()
+	s.recordDoubt()
 	text := fmt.Sprintf("the replica of %s was complete, but differs from the disks: %s. The replica is outdated now, and all data is compared again",
 		name, rangesText(ranges))
 	s.host.Alarms.RaiseOrClear(alarmDiffers, name, true, text)
+}
+
+// recordDoubt tells all nodes that the backups from the replica since its last verification may be damaged.
+func (s *replicaVerifier) recordDoubt() {
+	doubt := records.ReplicaDoubt{From: s.guest.State().Record().VerifiedAt, Until: time.Now()}
+	if last := s.LastVerification(); last != nil && last.Time.After(doubt.From) {
+		doubt.From = last.Time.Time
+	}
+	if doubt.From.After(doubt.Until) { // the clock was set back
+		doubt.From = time.Time{}
+	}
+
+	err := records.AddReplicaDoubt(s.host.DB, s.guest.ID, doubt)
+	if err != nil {
+		text := fmt.Sprintf("cannot mark the backups of %s since its last verification, which may be damaged: %v", s.guest.Name(), err)
+		s.host.Journal.Record(events.Warning, "backup-damaged", s.guest.Name(), text)
+	}
+	s.host.Peers.TriggerSync()
 }
 
 // onReplicaRepaired clears alarmDiffers when the replica is in sync again. It is called with a nil
@@ -200,8 +220,7 @@ func (s *replicaVerifier) onReplicaRepaired(p *checkpoint.Protector) {
 	name := s.guest.Name()
 	if p != nil {
 		sent, ranges := p.ResyncDifferences()
-		text := fmt.Sprintf("repaired %d bytes of the replica of %s: %s; backups that were read from the replica before may have the same damage",
-			sent, name, rangesText(ranges))
+		text := fmt.Sprintf("repaired %d bytes of the replica of %s: %s", sent, name, rangesText(ranges))
 		s.host.Journal.Record(events.Warning, "replica-repaired", name, text)
 	}
 	s.host.Alarms.RaiseOrClear(alarmDiffers, name, false, "")
@@ -230,6 +249,9 @@ func (s *replicaVerifier) storeVerification(v model.Verification) error {
 		_, err := records.Verifications.Put(tx, s.guest.ID, record)
 		return err
 	})
+	if now := s.guest.State(); err == nil && now.IsOwner() {
+		err = s.guest.UpdateOwnedRecord(func(r *records.Guest) { r.VerifiedAt = record.Time })
+	}
 	if err != nil {
 		return fmt.Errorf("store the result of the verification of %s: %w", v.VM, err)
 	}

@@ -102,6 +102,9 @@ func (s *ReplicaPointInTimeView) ChangedSince(diskIndex int, snapshotID string) 
 	return spans, known && alsoKnown
 }
 
+// CheckImages fails if another program has changed the replica, perhaps while the view was read.
+func (s *ReplicaPointInTimeView) CheckImages() error { return s.source.CheckImages() }
+
 // MarkStoredAsSnapshot records that the view has been stored as a snapshot, so that the next view
 // can report what has changed since.
 func (s *ReplicaPointInTimeView) MarkStoredAsSnapshot(ctx context.Context) error {

@@ -90,6 +90,7 @@ func (m *Maintainer) CheckPlace(ctx context.Context, targetName string, o api.Ba
 	if err := m.checkComplete(ctx, target, list, work.Check); err != nil {
 		return work, targetError(op, err)
 	}
+	work.Check.Warnings = append(work.Check.Warnings, suspectWarnings(list)...)
 	var damaged []string
 	for _, broken := range found.Broken {
 		if slices.ContainsFunc(lost, func(key string) bool { return strings.Contains(broken, key) }) {

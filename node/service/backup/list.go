@@ -26,13 +26,14 @@ type storedBackup struct {
 	provenance provenance // the writing cluster and its backup schedule, as stored with the backup
 	origin     origin
 	foreign    bool // written by another cluster
+	isSuspect  bool // see suspect.go
 }
 
 func (t storedBackup) view() api.Backup {
 	v := api.Backup{
 		VM: t.Spec.Name, UUID: t.VM, ID: t.ID, Place: t.target.Name, Node: t.Node, Time: api.Time{Time: t.Time}, Description: t.Description, State: t.RunState,
 		Memory: t.Memory, Quiesced: t.Quiesced, Bytes: t.Bytes, StoredBytes: t.AddedBytes, Disks: []api.SnapshotDisk{},
-		Origin: t.origin.Name, OriginID: t.origin.ID, Foreign: t.foreign,
+		Origin: t.origin.Name, OriginID: t.origin.ID, Foreign: t.foreign, Suspect: t.isSuspect,
 	}
 	for _, d := range t.Disks {
 		v.Disks = append(v.Disks, api.SnapshotDisk{Name: d.Name, Size: d.Size})
@@ -52,6 +53,9 @@ func (ts *Targets) listTarget(ctx context.Context, p records.BackupTarget) (list
 		list = append(list, storedBackup{Snapshot: snap, target: p, store: store})
 	}
 	if err := ts.assignOrigins(ctx, list); err != nil {
+		return nil, err
+	}
+	if err := ts.catalog.markSuspects(list); err != nil {
 		return nil, err
 	}
 	return list, err
@@ -159,7 +163,7 @@ func (ts *Targets) Backups(ctx context.Context, guestName string) (out api.Backu
 	slices.SortStableFunc(list, func(x, y storedBackup) int {
 		return cmp.Or(cmp.Compare(names[x.VM], names[y.VM]), cmp.Compare(x.VM, y.VM))
 	})
-	out = api.BackupList{Backups: []api.Backup{}, Away: map[string]string{}, Warnings: warnings}
+	out = api.BackupList{Backups: []api.Backup{}, Away: map[string]string{}, Warnings: append(warnings, suspectWarnings(list)...)}
 	out.Places = writableNames(targets, unreachable)
 	for _, t := range list {
 		view := t.view()

@@ -134,8 +134,8 @@ func (m *Maintainer) applyRetention(ctx context.Context, target records.BackupTa
 func (m *Maintainer) guestExists(vm string) bool { return m.Guests.Get(vm) != nil }
 
 // expiredBackups returns the backups of one guest that policy does not retain.
-//   - The newest backup that passed a restore test is retained; one that failed does not count as
-//     good.
+//   - The newest backup that passed a restore test is retained; one that failed, or is suspect, does not
+//     count as good.
 //   - A schedule never deletes a backup that has a description.
 //   - Backups dated in the future are neither deleted nor counted. Otherwise they would displace
 //     the newest backup, or all backups if this node's clock is the wrong one.
@@ -156,7 +156,7 @@ func expiredBackups(policy schedule.Policy, bySchedule bool, backups []storedBac
 			continue
 		}
 		mayBeNewest := doubtful && !t.superseded && (t.misdated || t.Time.Equal(latestDate))
-		s := schedule.RetentionCandidate{ID: t.Key, Sequence: i, Time: t.Time.In(zone), Restorable: true, Held: mayBeNewest || (bySchedule && isDescribedByUser(t.Record))}
+		s := schedule.RetentionCandidate{ID: t.Key, Sequence: i, Time: t.Time.In(zone), Restorable: !t.isSuspect, Held: mayBeNewest || (bySchedule && isDescribedByUser(t.Record))}
 		for _, r := range results {
 			if r.RestoreTest != nil && r.RestoreTest.ID == t.ID {
 				s.Restorable, s.Held = s.Restorable && r.RestoreTest.Failed == "", s.Held || r.RestoreTest.Failed == ""

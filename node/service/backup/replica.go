@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -48,7 +49,7 @@ func (rn *Runner) checkReplicaUsable(ctx context.Context, g *guest.Guest, o api.
 		return errors.New("it has no partner")
 	case !rn.Peers.IsReachable(partner):
 		return fmt.Errorf("node %s does not answer", partner)
-	case now.ReplicationPhase() != state.Synced:
+	case now.ReplicationPhase() != state.Synced, now.ReplicaDiffers():
 		return errNotInSync
 	}
 	return nil
@@ -107,6 +108,11 @@ func (rn *Runner) takeOnPartner(ctx context.Context, g *guest.Guest, o api.Snaps
 		return snap, err
 	}
 	created := work.Result
+	doubts, err := rn.catalog.replicaDoubts(g.ID)
+	if err != nil || doubts.Cover(created.Time.Time) || g.State().ReplicaDiffers() { // a verification has ended meanwhile
+		return snap, errors.Join(cmp.Or(err, errNotInSync), rn.snapshots.RemoveSnapshot(ctx, g.ID, created.ID))
+	}
+
 	snap.Record = snapshot.Record{
 		ID: created.ID, VM: g.ID, Name: created.Name, Node: created.Node, Time: created.Time.Time,
 		Before: g.State().Record().Snapshots, Spec: g.Spec(), Bytes: created.Bytes,

@@ -56,7 +56,11 @@ func (rs *Restorer) RestoreBackup(ctx context.Context, guestName string, o api.B
 		if err := rs.targets.checkNoNewerAbsent(ctx, found, o.Place); err != nil {
 			return work, err
 		}
+		if err := rs.targets.checkNotSuspect(ctx, found, o.Place); err != nil {
+			return work, err
+		}
 	}
+	warnings = append(warnings, suspectWarnings([]storedBackup{found})...)
 	if o.ID == "" && o.Origin == "" {
 		if err := rs.targets.checkNoStandIn(ctx, found, o.Place); err != nil {
 			return work, err

@@ -132,7 +132,14 @@ func (w *targetWorker) runOnce(ctx context.Context, target records.BackupTarget,
 			return err
 		}
 		plan := effectivePlan(plans, g)
+		doubts, err := w.catalog.replicaDoubts(g.ID)
+		if err != nil {
+			return err
+		}
 		since, dueNow := isDue(plan, r, now)
+		if plan != nil && plan.Schedule != "" && needsReplacement(g, r, doubts, now) {
+			since, dueNow = doubts[len(doubts)-1].Until, true
+		}
 		if !dueNow || w.isBackingOff(g.ID, now) || ctx.Err() != nil {
 			continue
 		}

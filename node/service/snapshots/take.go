@@ -154,10 +154,15 @@ func (s *Service) captureAndStore(ctx context.Context, g *guest.Guest, options c
 ) (stored snapshot.Snapshot, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	suspects, err := s.suspectIDs(ctx, store, g.ID) // this node may have held the replica
+	if err != nil {
+		return stored, err
+	}
 	taking, captured, err := s.capture(ctx, g, store, options)
 	if err != nil {
 		return stored, causeOr(ctx, err)
 	}
+	taking.CandidateBaseIDs = without(taking.CandidateBaseIDs, suspects)
 	defer func() {
 		if failed := captured.Close(ctx); failed != nil {
 			s.Log.Warn("cannot release the capture of a snapshot", "vm", g.Name(), "error", failed)
@@ -336,6 +341,13 @@ func (s *Service) SnapshotReplica(ctx context.Context, g *guest.Guest, options a
 func (s *Service) storeReplicaView(ctx context.Context, g *guest.Guest, options api.SnapshotOptions, store *snapshot.Store,
 	request replication.CheckpointViewOptions, progress func(read int64),
 ) (snap snapshot.Snapshot, err error) {
+	suspects, err := s.suspectIDs(ctx, store, g.ID)
+	if err != nil {
+		return snap, err
+	}
+	hasMemory := request.IsUsableBaseSnapshot
+	request.IsUsableBaseSnapshot = func(id string) bool { return !slices.Contains(suspects, id) && hasMemory(id) }
+
 	request.ID = rand.Text()
 	replicaView, spec, err := g.Secondary.OpenCheckpointView(ctx, request)
 	if err != nil {
@@ -349,8 +361,7 @@ func (s *Service) storeReplicaView(ctx context.Context, g *guest.Guest, options 
 			Time: time.Unix(0, replicaView.Time), Memory: request.Memory, Replica: true, Backup: options.Backup,
 			LeftOut: s.settingsBesideSpec(g), DiskIDs: g.State().Record().DiskIDs,
 		},
-		// No extra check is needed: replicaView itself fails if it becomes invalid.
-		BootFiles: bootFiles(g.Layout, spec), CheckConsistent: func() error { return nil },
+		BootFiles: bootFiles(g.Layout, spec), CheckConsistent: replicaView.CheckImages,
 		StaticDisk: func(disk int) snapshot.SparseReader { return replicaView.Disks[disk] },
 		DiskChangesSince: func(_ context.Context, disk int, id string) (sparse.Ranges, error) {
 			return changedRanges(&replicaView, disk, id)
@@ -359,7 +370,7 @@ func (s *Service) storeReplicaView(ctx context.Context, g *guest.Guest, options 
 	for i, d := range spec.Disks {
 		t.Disks = append(t.Disks, snapshot.Disk{Name: d.Name, Size: replicaView.Disks[i].Size()})
 	}
-	t.CandidateBaseIDs = replicaView.IncrementalBaseCandidates()
+	t.CandidateBaseIDs = without(replicaView.IncrementalBaseCandidates(), suspects)
 	if request.Memory {
 		t.Memory, t.DeviceState, t.MemoryBaseSnapshotID = replicaView.Memory, replicaView.DeviceState, replicaView.BaseSnapshotID
 	}
