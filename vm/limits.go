@@ -25,7 +25,11 @@ import (
 func ApplyResourceLimits(ctx context.Context, m *Machine, oldSpec, newSpec specs.Spec) (err error) {
 	l, old := newSpec.Limits, oldSpec.Limits
 	if l.CPU+old.CPU != 0 || l.CPUWeight+old.CPUWeight != 0 || l.Memory+old.Memory != 0 {
-		err = applyCgroup(ctx, l, m.Guard().QEMUPID())
+		pid := m.Guard().QEMUPID()
+		if l.Memory != 0 && newSpec.MaxMemory == 0 { // a balloon moves pages into the cgroup, where a lowered limit would kill QEMU
+			l.Memory -= specs.Size(ramOutsideCgroupOf(pid, m.layout.RAMPath()))
+		}
+		err = applyCgroup(ctx, l, pid)
 	}
 	if l.IORead+l.IOWrite+old.IORead+old.IOWrite != 0 {
 		var disks []string

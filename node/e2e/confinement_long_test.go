@@ -114,22 +114,33 @@ func TestMemoryLimit(t *testing.T) {
 	s := cliLab{bareLab: newPoweredOffLab(t)}
 	s.host.ExposeCgroups = true
 	s.must(s.host.PowerOn(t.Context()))
-	measureMemory := func(name, address string, flags ...string) float64 {
-		g := s.newShellGuest(s.host, name, address, append(flags, "--disk", "1G")...)
+	limited := []string{"--disk", "1G", "--memory-max", fmt.Sprint(limit, "M")}
+	measureMemory := func(g *lab.SerialShellGuest) float64 {
 		fill := fmt.Sprintf("head -c 8388608 /dev/urandom >/r; for i in $(seq %d); do dd if=/r of=/dev/vda bs=8M seek=$i 2>&-; done; sync; echo $?", written/8)
 		s.must(g.WaitForOutput(t.Context(), fill, "0"))
 		used, err := lab.ResidentAndCachedBytes(s.host.QEMUPID(t.Context(), g.UUID), filepath.Join(s.host.StateDir(), "guests", g.UUID, "disks", "disk0.raw"))
 		s.must(err)
-		t.Logf("%s takes %d MiB", name, used>>20)
+		t.Logf("%s takes %d MiB", g.Name, used>>20)
 		return float64(used >> 20)
 	}
-	if hog := measureMemory("hog", "10.77.0.61", "--memory-max", fmt.Sprint(limit, "M")); hog > 1.1*limit || *quietMachine && hog < 0.9*limit {
+	if hog := measureMemory(s.newShellGuest(s.host, "hog", "10.77.0.61", limited...)); hog > 1.1*limit || *quietMachine && hog < 0.9*limit {
 		t.Errorf("the memory usage is not within a tenth of %d", limit)
 	}
-	if unlimited := measureMemory("free", "10.77.0.62"); *quietMachine && unlimited < 1.2*limit {
+	if unlimited := measureMemory(s.newShellGuest(s.host, "free", "10.77.0.62", "--disk", "1G")); *quietMachine && unlimited < 1.2*limit {
 		t.Error("the workload uses no more memory without a limit")
 	}
-	s.vmctl("vm", "kill", "hog")
+	s.vmctl("vm", "rm", "hog", "--force")
+	s.vmctl("vm", "rm", "free", "--force")
+
+	// The agent writes the RAM of a restored guest, as it does in a migration or a failover.
+	restored := s.newShellGuest(s.host, "restored", "10.77.0.63", limited...)
+	s.must(restored.WaitForOutput(t.Context(), "for i in $(seq 30); do yes | head -c 1048576; done >/fill; echo $?", "0"))
+	s.vmctl("snapshot", "create", "restored", "full")
+	s.vmctl("snapshot", "restore", "restored", "full", "--discard-current")
+	if measureMemory(restored) > 1.1*limit {
+		t.Error("the RAM that has arrived with the snapshot does not count")
+	}
+	s.vmctl("vm", "kill", "restored")
 }
 
 // TestBackingFileAccess checks that a user-supplied disk can use its backing file, even when
