@@ -110,37 +110,48 @@ func TestResourceLimits(t *testing.T) {
 // TestMemoryLimit checks that a guest that fills its RAM and the host's page cache stays within its
 // memory limit and is not killed. The same workload without a limit must use more.
 func TestMemoryLimit(t *testing.T) {
-	const limit, written = 700, 880 // MiB
+	const limit = 700 // MiB
 	s := cliLab{bareLab: newPoweredOffLab(t)}
 	s.host.ExposeCgroups = true
 	s.must(s.host.PowerOn(t.Context()))
-	limited := []string{"--disk", "1G", "--memory-max", fmt.Sprint(limit, "M")}
-	measureMemory := func(g *lab.SerialShellGuest) float64 {
-		fill := fmt.Sprintf("head -c 8388608 /dev/urandom >/r; for i in $(seq %d); do dd if=/r of=/dev/vda bs=8M seek=$i 2>&-; done; sync; echo $?", written/8)
-		s.must(g.WaitForOutput(t.Context(), fill, "0"))
-		used, err := lab.ResidentAndCachedBytes(s.host.QEMUPID(t.Context(), g.UUID), filepath.Join(s.host.StateDir(), "guests", g.UUID, "disks", "disk0.raw"))
-		s.must(err)
-		t.Logf("%s takes %d MiB", g.Name, used>>20)
-		return float64(used >> 20)
+	measureMemory := func(name, address string, flags ...string) float64 {
+		return s.fillPageCache(s.newShellGuest(s.host, name, address, append(flags, "--disk", "1G")...))
 	}
-	if hog := measureMemory(s.newShellGuest(s.host, "hog", "10.77.0.61", limited...)); hog > 1.1*limit || *quietMachine && hog < 0.9*limit {
+	if hog := measureMemory("hog", "10.77.0.61", "--memory-max", fmt.Sprint(limit, "M")); hog > 1.1*limit || *quietMachine && hog < 0.9*limit {
 		t.Errorf("the memory usage is not within a tenth of %d", limit)
 	}
-	if unlimited := measureMemory(s.newShellGuest(s.host, "free", "10.77.0.62", "--disk", "1G")); *quietMachine && unlimited < 1.2*limit {
+	if unlimited := measureMemory("free", "10.77.0.62"); *quietMachine && unlimited < 1.2*limit {
 		t.Error("the workload uses no more memory without a limit")
 	}
-	s.vmctl("vm", "rm", "hog", "--force")
-	s.vmctl("vm", "rm", "free", "--force")
+	s.vmctl("vm", "kill", "hog")
+}
 
-	// The agent writes the RAM of a restored guest, as it does in a migration or a failover.
-	restored := s.newShellGuest(s.host, "restored", "10.77.0.63", limited...)
-	s.must(restored.WaitForOutput(t.Context(), "for i in $(seq 30); do yes | head -c 1048576; done >/fill; echo $?", "0"))
-	s.vmctl("snapshot", "create", "restored", "full")
-	s.vmctl("snapshot", "restore", "restored", "full", "--discard-current")
-	if measureMemory(restored) > 1.1*limit {
-		t.Error("the RAM that has arrived with the snapshot does not count")
+// TestMemoryLimitCountsRAMThatHasArrived has the agent write a guest's RAM, as it also does in a migration or a failover.
+func TestMemoryLimitCountsRAMThatHasArrived(t *testing.T) {
+	const limit = 600 // MiB
+	s := cliLab{bareLab: newPoweredOffLab(t)}
+	s.host.ExposeCgroups = true
+	s.must(s.host.PowerOn(t.Context()))
+	g := s.newShellGuest(s.host, "hog", "10.77.0.61", "--disk", "1G", "--memory-max", fmt.Sprint(limit, "M"))
+	s.must(g.WaitForOutput(t.Context(), "head -c 25165824 /dev/urandom >/fill; rm /fill; echo $?", "0"))
+	s.vmctl("snapshot", "create", "hog", "full")
+	s.vmctl("snapshot", "restore", "hog", "full", "--discard-current")
+
+	if s.fillPageCache(g) > 1.05*limit { // QEMU shares its libraries with other cgroups
+		t.Errorf("the memory usage is above %d", limit)
 	}
-	s.vmctl("vm", "kill", "restored")
+	s.vmctl("vm", "kill", "hog")
+}
+
+// fillPageCache writes much to a guest's disk, and returns how many MiB of the host's memory the guest takes then.
+func (s cliLab) fillPageCache(g *lab.SerialShellGuest) float64 {
+	const written = 880 // MiB
+	fill := fmt.Sprintf("head -c 8388608 /dev/urandom >/r; for i in $(seq %d); do dd if=/r of=/dev/vda bs=8M seek=$i 2>&-; done; sync; echo $?", written/8)
+	s.must(g.WaitForOutput(s.t.Context(), fill, "0"))
+	used, err := lab.ResidentAndCachedBytes(s.host.QEMUPID(s.t.Context(), g.UUID), filepath.Join(s.host.StateDir(), "guests", g.UUID, "disks", "disk0.raw"))
+	s.must(err)
+	s.t.Logf("%s takes %d MiB", g.Name, used>>20)
+	return float64(used >> 20)
 }
 
 // TestBackingFileAccess checks that a user-supplied disk can use its backing file, even when
