@@ -134,3 +134,15 @@ func TestScheduleReplacesASuspectBackupAtOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestReplicaThatIsKnownToDifferIsNotRead(t *testing.T) {
+	withReplicated(t, func(t *testing.T, db replicated) {
+		db.A.Guests.Get(db.id).MarkReplicaDiffers() // a moment before the replica is outdated
+
+		work, err := backupsOf(db.A).Run(t.Context(), "db", api.BackupOptions{Place: "nas"}, agenttest.IgnoreProgress)
+		db.Must(err)
+		if work.Backup.Node != "a" {
+			t.Error("the backup is from the replica")
+		}
+	})
+}
