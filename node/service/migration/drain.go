@@ -387,7 +387,10 @@ func (d *Drainer) prepareColdSwitchover(ctx context.Context, g *guest.Guest, mig
 
 	ctx, cancel := context.WithTimeout(ctx, min(reprotectTimeout, timeLeft(ctx)/4))
 	defer cancel()
-	_ = g.Await(ctx, func(s *state.State) bool { return s.ReplicationPhase() == state.Synced || !s.IsRunning() })
+	_ = g.Await(ctx, func(s *state.State) bool {
+		isAboutToResync := s.Protector() != nil && s.Protector().HasCheckpoints() // those of the migration
+		return (s.ReplicationPhase() == state.Synced && !isAboutToResync) || !s.IsRunning()
+	})
 	return true
 }
 
