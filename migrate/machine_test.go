@@ -266,6 +266,12 @@ func TestActivation(t *testing.T) {
 		f.reachable = func(elapsed time.Duration) bool { return elapsed < 3*time.Second }
 		f.wantFailure(Aborted, "it stays on node a: node b has failed at the end of the migration")
 	}, KindOffline)
+	scenario(t, "the stopped guest returns, and is to be started", func(t *testing.T, f *fake) {
+		f.answer(DestinationGuestState{}, errInjected)
+		f.updateAfter(5*time.Second, func(s *SourceGuestState) { s.Owned, s.ShouldRun = true, true })
+		f.wantFailure(Aborted, "node b has failed at the end of the migration")
+		f.wantElapsed(5 * time.Second)
+	}, KindOffline)
 	scenario(t, "the guest was booted", func(t *testing.T, f *fake) {
 		f.answer(DestinationGuestState{Owned: true, Running: true, Booted: true}, nil)
 		f.wantFailure(MemoryLost, "node b could not resume it and has booted it from its disks")

@@ -74,7 +74,7 @@ func (m *machine) activateOffline(ctx context.Context) error {
 			return GuestRemovedError(m.Guest)
 		}
 		if wait.Sleep(ctx, ownerPollInterval); errors.Is(context.Cause(ctx), errTakenBack) {
-			return m.abortTakenBack(ctx)
+			return m.abort(m.destinationFailure()) // at once, because the guest cannot start until the migration has ended
 		} else if ctx.Err() != nil {
 			return m.errorf(ActivationUnconfirmed, "`vmctl status` shows how to take it back.",
 				"ownership was transferred to node %s, which does not answer", m.To)

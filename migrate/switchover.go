@@ -110,5 +110,9 @@ func (m *machine) abortTakenBack(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), m.StartTimeout)
 	defer cancel()
 	_ = m.Source.Await(ctx, func(now SourceGuestState) bool { return now.Running || !now.ShouldRun || !now.Owned || now.Removed })
-	return m.abort(fmt.Errorf("node %s has failed at the end of the migration", m.To))
+	return m.abort(m.destinationFailure())
+}
+
+func (m *machine) destinationFailure() error {
+	return fmt.Errorf("node %s has failed at the end of the migration", m.To)
 }

@@ -36,6 +36,7 @@ var formerFailures = []string{
 	"2/unprotect/dead,a:send:ha.Heartbeat@b:1",
 	"2/unprotect/isolate,a:send:cluster.SyncMessage@b:1",
 	"2/upgrade-system/dead,b:committed:cluster.LocalNode.put:1",
+	"3/clone-elsewhere/lost-two,b:committed:state.Guest.updateRecord:5",
 	"3/clone/lost,a:committed:state.Guest.UpdateLocalStateIf:3",
 	"3/create/cut-all,a:committed:lease.Driver.persist:1",
 	"3/dr-failback/isolate,a:send:ha.Heartbeat@b:1",
