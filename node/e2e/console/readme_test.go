@@ -30,6 +30,7 @@ func (u *user) takeReadmePicture(history time.Duration, path string) {
 		must(u.t, err)
 		guests = append(guests, started)
 	}
+	u.vmctl(u.A, "vm", "set", "till", "--durable") // the default, which the lab turns off
 	for began := time.Now(); time.Since(began) < history; time.Sleep(5 * time.Second) {
 		for i, guest := range guests {
 			wave := math.Sin(time.Since(began).Minutes()/3 + float64(i)) // a period of 19 minutes

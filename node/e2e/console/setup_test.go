@@ -21,7 +21,9 @@ const noLoadAlarms = "thresholds: {host-cpu: 100, guest-cpu: 100, memory-pressur
 
 // newUser opens a browser beside a lab whose hosts are still off.
 func newUser(t *testing.T, hosts int) *user {
-	binary, files, err := lab.BuildVmctlAndGuest(t.Context(), "../../..", t.TempDir())
+	root, err := filepath.Abs("../../..") // a form takes only absolute paths
+	must(t, err)
+	binary, files, err := lab.BuildVmctlAndGuest(t.Context(), root, t.TempDir())
 	must(t, err)
 	l, err := lab.NewWithNodes(context.Background(), binary, hosts, t.Logf)
 	must(t, err)
