@@ -29,7 +29,7 @@ func TestEveryFieldOfAGuestIsAccountedFor(t *testing.T) {
 	ofTheCluster := []string{
 		"RenewedGenerationID", // a recreated guest must get another
 		"BootMTUs",            // its start sets them
-		"BootedAt", "IsFromEncrypted", "LacksSecrets", "AwaitsSecrets",
+		"BootedAt", "VerifiedAt", "IsFromEncrypted", "LacksSecrets", "AwaitsSecrets",
 		"Epoch", "Version", "Removed", "Created", "Migration", "NeedsNoReplica", "Snapshots", "RolledBackAt", "Placement", "Takeovers", "Inherited", "AlteredSeats",
 	}
 
