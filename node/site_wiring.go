@@ -23,6 +23,9 @@ func (n *Node) wireSite(_ context.Context, p *parts) error {
 	n.backend.Access = site.Access{AccessManager: n.backend.Access, Site: shared}
 	n.backend.Monitoring = shared
 	n.runService(shared.Run)
+
+	eraser := &site.SecretEraser{Base: n.base}
+	n.runService(eraser.Run)
 	return nil
 }
 

@@ -34,11 +34,42 @@ func (r Guest) ToStore(stored *Guest, isSafe bool) Guest {
 	if mayStore && hasEarlierSecrets { // a failover may come before a complete copy does
 		r = r.WithSecretsOf(known)
 	} else {
-		r = r.withEachSpec(specs.Spec.WithoutSecrets, specs.Spec.WithoutSecrets)
-		r.LacksSecrets = true
+		r = r.withoutSecrets()
 	}
 	r.AwaitsSecrets = mayStore
 	return r
+}
+
+func (r Guest) withoutSecrets() Guest {
+	r = r.withEachSpec(specs.Spec.WithoutSecrets, specs.Spec.WithoutSecrets)
+	r.LacksSecrets = true
+	return r
+}
+
+// MayWithholdSecrets reports whether this copy has secrets that an unencrypted host would not store if they arrived now.
+func (r Guest) MayWithholdSecrets() bool {
+	return r.HasCurrentSecrets() && !r.OwnProtection().AllowUnencrypted && len(r.secrets()) > 0
+}
+
+// WithholdSecrets replaces the secrets in the stored copy of a record with placeholders. It does nothing, and returns nil, if
+// that copy is no longer judged, or if this node has the guest's disks.
+func WithholdSecrets(db *store.DB, uuid string, judged Guest) (withheld *Guest, _ error) {
+	err := db.UpdateIfChanged(func(tx *store.Tx) error {
+		row, err := Guests.Get(tx, uuid)
+		if err != nil {
+			return err
+		}
+		local, _ := LocalStates.Get(tx, uuid) // most nodes have none
+		if VersionOf(row.Value) != VersionOf(judged) || local.Value.HasDisks() {
+			return nil
+		}
+
+		withheld = new(row.Value.withoutSecrets())
+		withheld.IsFromEncrypted = true
+		_, err = Guests.Put(tx, uuid, *withheld)
+		return err
+	})
+	return withheld, err
 }
 
 // AwaitSecrets makes the next sync fetch the secrets of a guest, if this node lacks them. It reports whether it does.

@@ -180,6 +180,23 @@ func (g *Guest) MergeRecord(record records.Guest) {
 	}
 }
 
+// WithholdSecrets replaces the secrets in this node's copy of the record with placeholders, unless a newer one than judged has arrived.
+func (g *Guest) WithholdSecrets(judged records.Guest) error {
+	g.storeMu.Lock()
+	defer g.storeMu.Unlock()
+	withheld, err := records.WithholdSecrets(g.host.DB, g.ID, judged)
+	if err != nil || withheld == nil {
+		return err
+	}
+
+	g.update(func(s *State) {
+		if !s.record.NewerThan(judged) {
+			s.record = *withheld
+		}
+	})
+	return nil
+}
+
 // UpdateRecord durably changes the guest record and notifies the other nodes. If the database has a newer
 // record than the one in memory, change is applied to the newer one. That happens when a record
 // from another node has been stored but not yet passed to MergeRecord.

@@ -31,8 +31,7 @@ func (s *Service) publishEncryptedDisks(ctx context.Context) error {
 	var exposed []string
 	for _, g := range s.Guests.List() {
 		now := g.State()
-		isPartner := g.HasConfiguredProtection() && !now.IsUnseated()
-		if g.Spec().Protection.AllowUnencrypted || !(now.IsOwner() || now.LocalState().HasDisks() || isPartner) {
+		if g.Spec().Protection.AllowUnencrypted || !hasPartIn(g) {
 			continue
 		}
 
@@ -58,6 +57,13 @@ func (s *Service) publishEncryptedDisks(ctx context.Context) error {
 
 	defer s.Peers.TriggerSync()
 	return stored.Set(key, &next)
+}
+
+// hasPartIn reports whether this host owns a guest, has its disks, or is its partner.
+func hasPartIn(g *guest.Guest) bool {
+	now := g.State()
+	isPartner := g.HasConfiguredProtection() && !now.IsUnseated()
+	return now.IsOwner() || now.LocalState().HasDisks() || isPartner
 }
 
 func (s *Service) hasUnencryptedReplica(g *guest.Guest, encrypted []string) bool {
