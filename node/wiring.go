@@ -426,7 +426,7 @@ func (n *Node) wireBackups(_ context.Context, p *parts) error {
 	n.spares = backup.NewSpares(p.repos, p.stores, otherSites{n})
 	instant := backup.NewInstantRestorer(n.base, p.repos, n.spares, cloner, p.editor, p.power, p.remover, p.host.QEMU)
 	restorer := backup.NewRestorer(p.targets, instant, n.restorer, cloner, p.power)
-	tester := backup.NewTester(p.targets, cloner, p.power, p.remover, p.host.budget, b.Jobs)
+	tester := backup.NewTester(p.targets, n.restorer, cloner, p.power, p.remover, p.host.budget, b.Jobs)
 	b.Targets, b.Runner, b.Maintainer = p.targets, runner, maintainer
 	b.RestoreBackup, b.TestBackup, b.FinishRestore = restorer.RestoreBackup, tester.TestBackup, instant.FinishRestore
 

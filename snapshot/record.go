@@ -44,6 +44,8 @@ type Record struct {
 	Bytes int64    `json:"bytes"` // size of the content, excluding holes
 	// LeftOut names the settings of the guest that Spec does not hold, so that a restore can report them.
 	LeftOut []string `json:"left_out,omitempty"`
+	// Encrypted names the disks, and the guest's other files, that Node had on encrypted storage.
+	Encrypted []string `json:"encrypted,omitempty"`
 }
 
 // Disk describes a disk in a snapshot.

@@ -156,6 +156,9 @@ type BackupTestOptions struct {
 	Console        string  `json:"console,omitempty"`
 	TimeoutSeconds float64 `json:"timeout_seconds,omitempty"` // 0 means 10 minutes
 	Force          bool    `json:"force,omitempty"`           // skip the checks of memory and disk space
+
+	// AllowUnencrypted lets the data of a guest from encrypted storage go to unencrypted storage of this host.
+	AllowUnencrypted bool `json:"allow_unencrypted,omitempty"`
 }
 
 // BackupCheck is the result of an integrity check of a backup target.
@@ -274,6 +277,9 @@ type BackupRestoreOptions struct {
 	DiscardCurrent bool `json:"discard_current,omitempty"` // do not snapshot the current state first
 	NoMemory       bool `json:"no_memory,omitempty"`       // boot instead of resuming
 	Force          bool `json:"force,omitempty"`           // skip the checks of disk space and failover capacity
+
+	// AllowUnencrypted lets the data of a guest from encrypted storage go to unencrypted storage of this host.
+	AllowUnencrypted bool `json:"allow_unencrypted,omitempty"`
 
 	GuestSize
 }

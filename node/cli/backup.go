@@ -187,6 +187,7 @@ func backupRestoreCommand() *cli.Command {
 			acceptLossFlag(),
 			&cli.BoolFlag{Name: "discard-current", Usage: "do not save the guest's current state as a snapshot first", DisableDefaultText: true},
 			recoveryCPUsFlag(), recoveryMemoryFlag(),
+			unencryptedRestoreFlag(),
 			forceFlag("skip the checks of bridges, free memory and space"),
 		},
 		Action: backupRestore,
@@ -214,7 +215,7 @@ func backupRestore(c *cli.Context) error {
 	work, err := backupClient(c).Restore(c.Context, args[0], api.BackupRestoreOptions{
 		ID: c.String("id"), Place: c.String("from"), Origin: c.String("origin"), As: c.String("as"), Start: c.Bool("start"), Instant: c.Bool("instant"),
 		NoMemory: c.Bool("no-memory"), DiscardCurrent: c.Bool("discard-current"), Force: c.Bool("force"), GuestSize: size,
-		AcceptLoss: c.Bool("accept-loss"),
+		AcceptLoss: c.Bool("accept-loss"), AllowUnencrypted: c.Bool("allow-unencrypted"),
 	}, onProgress)
 	done()
 	if err != nil {
@@ -290,10 +291,15 @@ func backupTestCommand() *cli.Command {
 			originFlag(),
 			&cli.StringFlag{Name: "console", Usage: "`TEXT` that the guest prints on its serial console once it is up", DefaultText: "login:"},
 			&cli.DurationFlag{Name: "timeout", Usage: "fail if the guest is not up within `TIME`, such as 5m", Value: 10 * time.Minute},
+			unencryptedRestoreFlag(),
 			forceFlag("skip the free memory and free space checks"),
 		},
 		Action: backupTest,
 	}
+}
+
+func unencryptedRestoreFlag() cli.Flag {
+	return switchFlag("allow-unencrypted", "write a guest from encrypted storage to unencrypted storage of this host")
 }
 
 func backupTest(c *cli.Context) error {
@@ -308,7 +314,7 @@ func backupTest(c *cli.Context) error {
 	onProgress, done := backupProgress(c)
 	work, err := backupClient(c).Test(c.Context, args[0], api.BackupTestOptions{
 		ID: c.String("id"), Place: c.String("from"), Origin: c.String("origin"),
-		Console: c.String("console"), TimeoutSeconds: timeout.Seconds(), Force: c.Bool("force"),
+		Console: c.String("console"), TimeoutSeconds: timeout.Seconds(), Force: c.Bool("force"), AllowUnencrypted: c.Bool("allow-unencrypted"),
 	}, onProgress)
 	done()
 	if err != nil {

@@ -46,7 +46,9 @@ func startAgent(t *testing.T, h *snapshotstest.Host) *fixture {
 	b.Maintainer = NewMaintainer(b.Targets)
 	b.Runner = NewRunner(b.Targets, b.Maintainer, snaps, jobs)
 	b.Restorer = NewRestorer(b.Targets, nil, nil, cloner, nil)
-	b.Tester = NewTester(b.Targets, cloner, nil, nil, &host.CheckpointRAMBudget{}, jobs)
+	restorer := &snapshots.Restorer{Base: h.Base}
+	restorer.DB = h.DB
+	b.Tester = NewTester(b.Targets, restorer, cloner, nil, nil, &host.CheckpointRAMBudget{}, jobs)
 	return b
 }
 

@@ -10,6 +10,13 @@ import (
 
 // checkFit fails if this host cannot take the guest that a restore creates or reverts.
 func (rs *Restorer) checkFit(ctx context.Context, found storedBackup, o api.BackupRestoreOptions) error {
+	if !o.AllowUnencrypted {
+		arrival := snapshots.Arrival{Snapshot: found.Snapshot, IsInstant: o.Instant, IsClone: o.As != ""}
+		if err := rs.restorer.CheckEncryption(ctx, "restore", arrival); err != nil {
+			return err
+		}
+	}
+
 	g := rs.Guests.Get(found.VM)
 	if o.As == "" && g != nil {
 		return rs.restorer.CheckRevert(ctx, g, found.Snapshot, api.RestoreOptions{NoMemory: o.NoMemory, Force: o.Force, GuestSize: o.GuestSize})

@@ -30,23 +30,25 @@ import (
 // Tester runs restore tests, on request and once a week.
 type Tester struct {
 	service.Base
-	catalog *Catalog
-	targets *Targets
-	cloner  *snapshots.Cloner
-	power   *guests.Power
-	remover *guests.Remover
-	budget  *host.CheckpointRAMBudget
-	jobs    *api.JobList
+	catalog  *Catalog
+	targets  *Targets
+	restorer *snapshots.Restorer
+	cloner   *snapshots.Cloner
+	power    *guests.Power
+	remover  *guests.Remover
+	budget   *host.CheckpointRAMBudget
+	jobs     *api.JobList
 
 	testGuestMu sync.Mutex // held while the temporary guest of a restore test exists
 }
 
 // NewTester returns a Tester.
-func NewTester(targets *Targets, cloner *snapshots.Cloner, power *guests.Power, remover *guests.Remover, budget *host.CheckpointRAMBudget,
-	jobs *api.JobList,
+func NewTester(targets *Targets, restorer *snapshots.Restorer, cloner *snapshots.Cloner, power *guests.Power, remover *guests.Remover,
+	budget *host.CheckpointRAMBudget, jobs *api.JobList,
 ) *Tester {
 	return &Tester{
-		Base: targets.Base, catalog: targets.catalog, targets: targets, cloner: cloner, power: power, remover: remover, budget: budget, jobs: jobs,
+		Base: targets.Base, catalog: targets.catalog, targets: targets, restorer: restorer, cloner: cloner, power: power, remover: remover,
+		budget: budget, jobs: jobs,
 	}
 }
 
@@ -77,6 +79,14 @@ func (rt *Tester) TestBackup(ctx context.Context, guestName string, o api.Backup
 	work = api.BackupProgress{Place: found.target.Name, Backup: &view}
 	work.SnapshotProgress = api.SnapshotProgress{VM: found.Spec.Name, Snapshot: found.Name, Phase: api.BackupCopying, TotalBytes: found.Bytes}
 	progress(work)
+	if o.AllowUnencrypted {
+		err = api.RequireAdmin(ctx, op+" on unencrypted storage")
+	} else {
+		err = rt.restorer.CheckEncryption(ctx, "test the backup of", snapshots.Arrival{Snapshot: found.Snapshot, IsClone: true})
+	}
+	if err != nil {
+		return work, err
+	}
 	if err := rt.checkTestResources(found.Snapshot); err != nil && !o.Force {
 		return work, api.Errorf(api.Conflict, "%s: %v", op, err).WithHint("Test it on another node, or when resources are free. --force tries anyway.")
 	}

@@ -125,6 +125,11 @@ func (w *worker) claimAtHome(ctx context.Context, st standing) error {
 	if err != nil {
 		return api.Errorf(api.Conflict, "%v", err)
 	}
+	if st.enabled == nil {
+		if err := checkStaysEncrypted(ctx, st, session.Theirs()); err != nil {
+			return err
+		}
+	}
 	return w.claims.claimOwnDisks(st, theirs.Generation)
 }
 

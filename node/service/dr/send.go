@@ -82,6 +82,9 @@ func (w *worker) concludeAttempt(ctx context.Context, st standing, err error) {
 // sendPoint completes the transfer that was cut off, or else sends a new point. The caller must hold w.sending.
 func (w *worker) sendPoint(ctx context.Context, st standing, session *offsite.Session, move *offsite.MoveRequest, onProgress func(int64),
 ) (point snapshot.Snapshot, err error) {
+	if err := checkStaysEncrypted(ctx, st, session.Theirs()); err != nil {
+		return point, err
+	}
 	store, own, err := w.ownPoints(ctx)
 	if err != nil {
 		return point, err

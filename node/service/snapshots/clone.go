@@ -35,6 +35,9 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	if err := snap.CheckDisksMatchSpec(); err != nil {
 		return work, err
 	}
+	if err := c.snapshots.checkStaysEncrypted(snap); err != nil {
+		return work, snapshotError("clone "+vmName, err)
+	}
 	snap.Snapshot = Resized(snap.Snapshot, options.GuestSize)
 	if options.Memory && !snap.Memory {
 		return work, api.Errorf(api.Usage, "clone %s: snapshot %s has no memory", vmName, snapshotName).WithHint("Omit --memory to boot the new guest instead.")

@@ -160,14 +160,14 @@ func (s *Stores) awaitsEncryptedReplica(guestID, partner string) bool {
 	return err != nil || len(encrypted) > 0
 }
 
-// checkStaysEncrypted refuses to fetch a snapshot from an encrypted host to one that is not, and has no part in the guest.
+// checkStaysEncrypted refuses to copy a snapshot from an encrypted host to one that is not, and has no part in the guest.
 func (s *Stores) checkStaysEncrypted(snap storedSnapshot) error {
-	spec, hasPart := snap.Spec, false
-	if g := s.Guests.Get(snap.VM); g != nil {
+	spec := snap.Spec
+	g := s.Guests.Get(snap.VM)
+	if g != nil {
 		spec = g.Spec()
-		hasPart = g.IsOwner() || g.State().LocalState().HasDisks()
 	}
-	if hasPart || spec.Protection.AllowUnencrypted || !slices.ContainsFunc(snap.nodes, s.Peers.WouldLoseEncryption) {
+	if snap.isOn(s.Node) || hasPartIn(g) || spec.Protection.AllowUnencrypted || !slices.ContainsFunc(snap.nodes, s.Peers.WouldLoseEncryption) {
 		return nil
 	}
 	return api.Errorf(api.Unsafe, "%s", pool.UnencryptedText(spec.Name, pool.GuestFiles, "node "+s.Node))

@@ -45,7 +45,11 @@ func NewFitChecker(base service.Base, pools *pool.Manager, hardware *hardware.Se
 
 // CheckFit is FitChecker.Check for a restore that creates a guest.
 func (r *Restorer) CheckFit(ctx context.Context, force bool, arrival Arrival) error {
-	return NewFitChecker(r.Base, r.pools, r.hardware, r.capacity).Check(ctx, "restore", force, arrival)
+	return r.fitChecker().Check(ctx, "restore", force, arrival)
+}
+
+func (r *Restorer) fitChecker() *FitChecker {
+	return NewFitChecker(r.Base, r.pools, r.hardware, r.capacity)
 }
 
 // Resized returns a snapshot whose guest has another size. Saved memory fits only the hardware that it was taken from.

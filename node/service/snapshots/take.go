@@ -232,7 +232,7 @@ func (s *Service) captureInStep(ctx context.Context, g *guest.Guest, store *snap
 	t.Record = snapshot.Record{
 		ID: rand.Text(), VM: g.ID, Name: options.Name, Node: s.Node, Description: options.Description, Before: now.Record().Snapshots,
 		Spec: spec, QEMU: s.qemuVersion, RunState: string(vm.StateStopped), Time: time.Now(), Backup: options.Backup, Passing: options.Passing,
-		LeftOut: s.settingsBesideSpec(g), DiskIDs: now.Record().DiskIDs,
+		LeftOut: s.settingsBesideSpec(g), DiskIDs: now.Record().DiskIDs, Encrypted: g.EncryptedDisks(ctx, spec),
 	}
 	if options.isRecoveryPoint {
 		t.RecoveryPoint, t.Passing, t.Before = true, true, nil
@@ -359,7 +359,7 @@ func (s *Service) storeReplicaView(ctx context.Context, g *guest.Guest, options 
 			ID: request.ID, VM: g.ID, Name: options.Name, Node: s.Node, Description: options.Description, Before: g.State().Record().Snapshots,
 			Spec: spec, QEMU: s.qemuVersion, RunState: replicaView.RunState,
 			Time: time.Unix(0, replicaView.Time), Memory: request.Memory, Replica: true, Backup: options.Backup,
-			LeftOut: s.settingsBesideSpec(g), DiskIDs: g.State().Record().DiskIDs,
+			LeftOut: s.settingsBesideSpec(g), DiskIDs: g.State().Record().DiskIDs, Encrypted: g.EncryptedDisks(ctx, spec),
 		},
 		BootFiles: bootFiles(g.Layout, spec), CheckConsistent: replicaView.CheckImages,
 		StaticDisk: func(disk int) snapshot.SparseReader { return replicaView.Disks[disk] },
