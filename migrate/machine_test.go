@@ -269,7 +269,7 @@ func TestActivation(t *testing.T) {
 	scenario(t, "the stopped guest returns, and is to be started", func(t *testing.T, f *fake) {
 		f.answer(DestinationGuestState{}, errInjected)
 		f.updateAfter(5*time.Second, func(s *SourceGuestState) { s.Owned, s.ShouldRun = true, true })
-		f.wantFailure(Aborted, "node b has failed at the end of the migration")
+		f.wantFailure(Aborted, "it stays on node a: node b has failed at the end of the migration")
 		f.wantElapsed(5 * time.Second)
 	}, KindOffline)
 	scenario(t, "the guest was booted", func(t *testing.T, f *fake) {
