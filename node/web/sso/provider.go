@@ -69,7 +69,9 @@ func Discover(ctx context.Context, config Config) (_ *Provider, err error) {
 	if len(wanted) == 0 { // some providers refuse a scope that they do not know
 		wanted = slices.DeleteFunc([]string{"profile", "email", "groups"}, func(s string) bool { return !slices.Contains(metadata.Scopes, s) })
 	}
-	if slices.Contains(metadata.Scopes, oidc.ScopeOfflineAccess) { // without it, many providers issue no refresh token
+	// Without this scope, many providers issue no refresh token. Keycloak may refuse it for one user, which the device flow learns
+	// too late for a retry.
+	if slices.Contains(metadata.Scopes, oidc.ScopeOfflineAccess) && !config.DeviceFlow {
 		wanted = append(slices.Clone(wanted), oidc.ScopeOfflineAccess)
 	}
 	for _, scope := range wanted {

@@ -21,7 +21,7 @@ func startProvider(t *testing.T, answer func(*http.Request) map[string]any) *Pro
 		issuer := "https://" + r.Host
 		body := map[string]any{
 			"issuer": issuer, "authorization_endpoint": issuer, "token_endpoint": issuer, "device_authorization_endpoint": issuer,
-			"scopes_supported": []string{"email", "groups"},
+			"scopes_supported": []string{"email", "groups", "offline_access"},
 		}
 		if r.Method == http.MethodPost {
 			body = answer(r)
@@ -36,7 +36,7 @@ func startProvider(t *testing.T, answer func(*http.Request) map[string]any) *Pro
 	t.Cleanup(server.Close)
 
 	ca := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
-	provider, err := Discover(t.Context(), Config{Issuer: server.URL, ClientID: "vmctl", ClientSecret: testSecret, CA: string(ca)})
+	provider, err := Discover(t.Context(), Config{Issuer: server.URL, ClientID: "vmctl", ClientSecret: testSecret, CA: string(ca), DeviceFlow: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,5 +89,12 @@ func TestDeviceLoginWithoutTheScopeGroups(t *testing.T) {
 	}
 	if !slices.Contains(provider.scopes, "groups") {
 		t.Error("one login has changed the scopes of the others")
+	}
+}
+
+func TestDeviceLoginAsksForNoOfflineToken(t *testing.T) {
+	provider := startProvider(t, nil)
+	if slices.Contains(provider.scopes, "offline_access") {
+		t.Errorf("it asks for %v", provider.scopes)
 	}
 }
