@@ -114,19 +114,26 @@ func (left inheritance) discard(tx *store.Tx) (discarded []string, _ error) {
 	settings, settingsErr := records.SharedSettings.List(tx, "")
 	for _, row := range settings {
 		if left.discards(row.Key) {
-			err = errors.Join(err, records.SharedSettings.Delete(tx, row.Key))
+			err = errors.Join(err, records.DiscardSetting(tx, row.Key, row.Value))
 		}
 	}
 	return discarded, errors.Join(err, settingsErr, left.discardBackups(tx), records.ForgetWriterID(tx))
 }
 
-// discards reports whether a setting goes. Without those that stay, this host's guests could not start, or could run at two sites.
+// discards reports whether a setting goes. Without its devices, this host's guests could not start.
 func (left inheritance) discards(key string) bool {
-	switch kind, _, _ := strings.Cut(key, "/"); kind {
-	case records.KindDevice, records.KindDRClaim, records.KindDRGuest, records.KindDRDoubt, records.KindDRProgress:
-		return false
+	kind, _, _ := strings.Cut(key, "/")
+	return kind != records.KindDevice && !outlivesCluster(kind) && slices.Contains(left.Settings, key)
+}
+
+// outlivesCluster reports whether a host takes the records of a kind into any cluster. Without them, a guest could run at two
+// sites, and suspect backups would count as good.
+func outlivesCluster(kind string) bool {
+	switch kind {
+	case records.KindDRClaim, records.KindDRGuest, records.KindDRDoubt, records.KindDRProgress, records.KindReplicaDoubts:
+		return true
 	}
-	return slices.Contains(left.Settings, key)
+	return false
 }
 
 // discardBackups deletes the former site's targets with all that refers to them. This host may have the last copy of their keys.

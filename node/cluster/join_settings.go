@@ -32,13 +32,13 @@ func DiscardOwnSettings(tx *store.Tx) (discarded []string, err error) {
 	rows, err := records.SharedSettings.List(tx, "")
 	for _, row := range rows {
 		kind, _, _ := strings.Cut(row.Key, "/")
-		if kind == records.KindDRClaim || kind == records.KindDRGuest || kind == records.KindDRDoubt {
-			continue // they keep this node's guests from running at two sites
+		if outlivesCluster(kind) {
+			continue
 		}
 		if len(row.Value.Value) > 0 && !slices.Contains([]string{records.KindHost, records.KindEncryptedDisks, records.KindThresholdGuest}, kind) {
 			discarded = append(discarded, row.Key)
 		}
-		err = errors.Join(err, records.SharedSettings.Delete(tx, row.Key))
+		err = errors.Join(err, records.DiscardSetting(tx, row.Key, row.Value))
 	}
 	_, failure := joiningTable.Put(tx, store.SingletonKey, true)
 	// The generation of a former pair's configuration may be higher than the cluster's, whose tiebreaker it would then replace.

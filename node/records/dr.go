@@ -2,8 +2,11 @@ package records
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"time"
+
+	"github.com/vmihailenco/msgpack/v5"
 
 	"vmctl/store"
 )
@@ -68,4 +71,49 @@ func ForgetReplicationOfAbsentGuests(tx *store.Tx) error {
 		}
 	}
 	return err
+}
+
+// DiscardSetting deletes a shared setting without a tombstone. A DRSource that a claim names loses only its token, because
+// without it a guest that has come from that site would start without asking there.
+func DiscardSetting(tx *store.Tx, key string, setting Setting) error {
+	site, isSource := strings.CutPrefix(key, KindDRSource+"/")
+	if !isSource || len(setting.Value) == 0 {
+		return SharedSettings.Delete(tx, key)
+	}
+
+	isNamed, err := isSiteNamedByClaim(tx, site)
+	if err != nil {
+		return err
+	}
+	if !isNamed {
+		return SharedSettings.Delete(tx, key)
+	}
+
+	var source DRSource
+	err = msgpack.Unmarshal(setting.Value, &source)
+	if err != nil {
+		return fmt.Errorf("read the setting %s: %w", key, err)
+	}
+	source.TokenHash = ""
+	value, err := encode(&source)
+	if err != nil {
+		return err
+	}
+
+	// It is older than any namesake in the next cluster, whose token it must not replace.
+	_, err = SharedSettings.Put(tx, key, Setting{Changed: time.Unix(1, 0), Value: value})
+	return err
+}
+
+func isSiteNamedByClaim(tx *store.Tx, site string) (bool, error) {
+	rows, err := SharedSettings.List(tx, KindDRClaim+"/")
+	for _, row := range rows {
+		var claim struct { // a part of offsite.Claim
+			Site string `msgpack:"site"`
+		}
+		if msgpack.Unmarshal(row.Value.Value, &claim) == nil && claim.Site == site {
+			return true, err
+		}
+	}
+	return false, err
 }

@@ -141,7 +141,7 @@ func (s *Service) Accept(ctx context.Context, name string, o api.DRAcceptOptions
 		err = s.recallGuests(ctx, name, next)
 	}
 	var token string
-	if st.source == nil || o.NewToken {
+	if st.source == nil || next.TokenHash == "" || o.NewToken { // a host takes no token into its next cluster
 		token = tokenPrefix + rand.Text()
 		next.TokenHash = hashToken(token)
 	}

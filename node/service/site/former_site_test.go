@@ -5,8 +5,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
+	"vmctl/node/api"
 	"vmctl/node/cli/clitest"
+	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
 )
@@ -135,4 +138,62 @@ func TestTokenOfASecondSiteStaysWithItsSite(t *testing.T) {
 		s.A.Restart()
 		wantOutput(t, clitest.Run(s.A, "vmctl vm start db"), "site hq has not confirmed")
 	})
+}
+
+// waysToNextSite take a host into another cluster.
+var waysToNextSite = map[string]func(*agenttest.Site, *agenttest.Agent){
+	"init": func(_ *agenttest.Site, host *agenttest.Agent) { clitest.MustRun(host, "vmctl cluster init next") },
+	"join": func(s *agenttest.Site, host *agenttest.Agent) {
+		other := s.AddHost("x")
+		clitest.MustRun(other, "vmctl cluster init next")
+		join(host, other)
+	},
+}
+
+func TestGuestFromAnotherSiteStillAsksInTheNextCluster(t *testing.T) {
+	for way, enter := range waysToNextSite {
+		t.Run(way, func(t *testing.T) {
+			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+				s.AddSecondSite()
+				hq := s.Second
+				clitest.MustRun(hq, "vmctl cluster init former")
+				s.A.MustRun(agenttest.Spec("db", specs.ProtectNone))
+				clitest.MustRun(s.A, "vmctl dr enable db")
+				time.Sleep(time.Minute)
+				clitest.MustRun(s.A, "vmctl dr move db --to hq")
+				time.Sleep(20 * time.Second)
+				s.Must(hq.Do("db", api.Kill))
+
+				clitest.MustRun(hq, "vmctl cluster leave")
+				enter(s, hq)
+				hq.Restart()
+				time.Sleep(time.Minute)
+
+				// The other site has lost its token, and may have promoted the guest.
+				wantOutput(t, clitest.Run(hq, "vmctl vm start db"), "has not confirmed")
+				source, err := hq.DR().Accept(t.Context(), agenttest.HomeSite, api.DRAcceptOptions{})
+				if err != nil || source.Token == "" {
+					t.Errorf("the site is accepted again without a new token: %v", err)
+				}
+			})
+		})
+	}
+}
+
+func TestBackupsStaySuspectInTheNextCluster(t *testing.T) {
+	for way, enter := range waysToNextSite {
+		t.Run(way, func(t *testing.T) {
+			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+				id, found := s.A.MustCreate(agenttest.Spec("db", specs.ProtectNone)), time.Now()
+				s.Must(records.AddReplicaDoubt(s.A.DB, id, records.ReplicaDoubt{Until: found}))
+
+				clitest.MustRun(s.A, "vmctl cluster leave")
+				enter(s, s.A)
+				doubts, err := records.ReplicaDoubtsOf(s.A.DB, id)
+				if err != nil || !doubts.Cover(found) {
+					t.Errorf("the doubts are %v: %v", doubts, err)
+				}
+			})
+		})
+	}
 }
