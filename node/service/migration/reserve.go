@@ -30,6 +30,10 @@ func (j *migrationJob) Reserve(ctx context.Context, kind migrate.Kind) error {
 	if err := j.op.Claim(ctx, "migrate", needs); err != nil {
 		return err
 	}
+
+	if kind != migrate.KindOffline { // its cause may be gone, and otherwise the next attempt of the resync reports it again
+		j.guest.SetResyncFailure("")
+	}
 	return j.op.Step(ctx, func() error { return j.storeMigration(ctx, kind) })
 }
 
