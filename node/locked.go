@@ -40,6 +40,10 @@ func (c Config) awaitStateDir(ctx context.Context, record unlock.MountRecord) bo
 // guestsObstacle says that the guests' directories have a drive of their own, which is not mounted, or returns "". Without
 // it, the agent would take every disk for lost, and rebuild the replicas on the wrong drive.
 func guestsObstacle(stateDir string) string {
+	if absent := unlock.GuestsMountOf(stateDir).Obstacle(); absent != "" {
+		return absent
+	}
+
 	dir := vm.GuestsDir(stateDir)
 	if disk.MissingFstabMount(dir+"/") != dir {
 		return ""

@@ -14,10 +14,15 @@ import (
 	"golang.org/x/sys/unix"
 
 	"vmctl/node/api"
+	"vmctl/node/pool"
+	"vmctl/node/records"
 	"vmctl/node/task"
 	"vmctl/node/transport"
+	"vmctl/node/unlock"
+	"vmctl/store"
 	"vmctl/store/needtest"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // announcingHost says when the agent's socket is open.
@@ -49,6 +54,9 @@ func TestWaitIsExplained(t *testing.T) {
 		t.Errorf("a command learns: %v", err)
 	}
 }
+
+// No test may run on the main thread. Its mount namespace is the one that /proc/self shows to all others.
+func init() { runtime.LockOSThread() }
 
 func TestAgentWaitsForTheDriveOfItsGuests(t *testing.T) {
 	needtest.Root(t)
@@ -82,4 +90,51 @@ func TestAgentWaitsForTheDriveOfItsGuests(t *testing.T) {
 	if err != nil {
 		t.Error(err)
 	}
+}
+
+func TestAgentWaitsForADriveOfItsGuestsThatIsNotInFstab(t *testing.T) {
+	needtest.Root(t)
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	config := Config{StateDir: t.TempDir(), RuntimeDir: t.TempDir(), Log: slog.New(slog.DiscardHandler)}
+	db, err := store.Open(filepath.Join(config.StateDir, "vmctl.db"), store.Options{Schema: records.Schema})
+	check(err)
+	defer db.Close()
+	pools, err := pool.Open(db, "a", config.StateDir, func(string) {})
+	check(err)
+	pools.LocalMount = unlock.GuestsMountOf(config.StateDir)
+
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	wantStart := func(when string, want bool) {
+		t.Helper()
+		pools.Refresh(t.Context())
+		if starts := config.awaitStateDir(ended, ""); starts != want {
+			t.Errorf("%s, the agent starts: %v", when, starts)
+		}
+	}
+
+	guests := vm.GuestsDir(config.StateDir)
+	check(os.Mkdir(guests, 0o700))
+	mount := func() { check(unix.Mount("drive", guests, "tmpfs", 0, "size=1m")) }
+	unmount := func() error { return unix.Unmount(guests, unix.MNT_DETACH) }
+	t.Cleanup(func() { _ = unmount() })
+
+	mount()
+	wantStart("with the drive", true)
+	check(unmount())
+	wantStart("without the drive", false)
+
+	mount()
+	nothing := func() error { return nil }
+	check(pools.Detach(t.Context(), specs.LocalPool, nothing))
+	check(unmount())
+	wantStart("while the pool is detached", true)
+	check(pools.AttachLocal(t.Context(), "dir:"+guests, pool.Options{Force: true}, nothing))
+	wantStart("after the drive was given up", true)
 }

@@ -7,12 +7,14 @@ import (
 	"vmctl/node/api"
 	"vmctl/node/cluster"
 	"vmctl/node/service/site"
+	"vmctl/node/unlock"
 	"vmctl/vm/specs"
 )
 
 // wireSite builds what shares this host's settings with the site, and follows the other hosts'.
 func (n *Node) wireSite(_ context.Context, p *parts) error {
 	p.pools.IsEncryptedAt = n.env.IsEncrypted
+	p.pools.LocalMount = unlock.GuestsMountOf(n.config.StateDir)
 	n.base.Peers.SetEncryptionCheck(p.pools.IsStateEncrypted)
 	shared := site.New(n.base, n.settings, site.Deps{
 		Notifier: n.notifier, Pools: p.pools, Storage: p.storage, BackupDirs: p.catalog.Directories,

@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"vmctl/node/api"
+	"vmctl/vm"
 	"vmctl/vm/specs"
 )
 
@@ -80,7 +81,11 @@ func poolDrain(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	err = checkHasPools(c, status.Node.Name, from, to)
+	source, err := findPool(c, status.Node.Name, from)
+	if err != nil {
+		return err
+	}
+	_, err = findPool(c, status.Node.Name, to)
 	if err != nil {
 		return err
 	}
@@ -110,23 +115,25 @@ func poolDrain(c *cli.Context) error {
 	return printResult(c, moves, func(w *tabwriter.Writer) {
 		fmt.Fprintf(w, "no disk or replica is left in pool %s on %s\n", from, status.Node.Name)
 		if from == specs.LocalPool {
-			fmt.Fprintln(w, "snapshots, diverged disks, CD images, UEFI variables and TPM state stay in the state directory")
+			stateDir := strings.TrimPrefix(source.Location, "dir:")
+			fmt.Fprintf(w, "diverged disks, boot files, UEFI variables and TPM state stay in %s, and snapshots in %s\n", vm.GuestsDir(stateDir), stateDir)
+			fmt.Fprintln(w, "before you remove a drive that holds one of them, run `vmctl node shutdown`, and copy that directory")
 		}
 	})
 }
 
-func checkHasPools(c *cli.Context, node string, names ...string) error {
+// findPool returns one of a node's pools.
+func findPool(c *cli.Context, node, name string) (api.Pool, error) {
 	pools, err := agentClient(c).Pools(c.Context)
 	if err != nil {
-		return err
+		return api.Pool{}, err
 	}
 
-	for _, name := range names {
-		if !slices.ContainsFunc(pools, func(p api.Pool) bool { return p.Node == node && p.Name == name }) {
-			return api.Errorf(api.NotFound, "node %s has no pool %q", node, name).WithHint("`vmctl pool ls` lists the pools.")
-		}
+	i := slices.IndexFunc(pools, func(p api.Pool) bool { return p.Node == node && p.Name == name })
+	if i < 0 {
+		return api.Pool{}, api.Errorf(api.NotFound, "node %s has no pool %q", node, name).WithHint("`vmctl pool ls` lists the pools.")
 	}
-	return nil
+	return pools[i], nil
 }
 
 // drainGuest looks at the guest anew, because the moves before it may have taken hours.

@@ -3,6 +3,7 @@ package pool
 import (
 	"cmp"
 	"context"
+	"errors"
 
 	"vmctl/node/model"
 	"vmctl/vm/specs"
@@ -57,7 +58,10 @@ func (m *Manager) detachLocal(ctx context.Context, checkUnused func() error) err
 	if err != nil {
 		return err
 	}
-	return m.load()
+	if m.LocalMount != nil { // the agent must start without the drive, to attach the next one
+		err = m.LocalMount.Forget()
+	}
+	return errors.Join(err, m.load())
 }
 
 // IsDetached reports whether Detach is in effect for a pool.

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 
 	"vmctl/vm/disk"
+	"vmctl/vm/specs"
 )
 
 // GuestFiles stands, in a list of a guest's encrypted disks, for what it has in the state directory: its spec, kernel, initrd, CD
@@ -29,6 +30,14 @@ func (m *Manager) EncryptedFiles() []string {
 		return []string{GuestFiles}
 	}
 	return nil
+}
+
+// KeepsFilesEncrypted reports whether a host with these pools, and an encrypted state directory, may get the GuestFiles of a
+// host with the pools from. Some of those files are in specs.LocalPool, which may have a drive of its own.
+func (list Statuses) KeepsFilesEncrypted(from Statuses) bool {
+	source, _ := from.Find(specs.LocalPool)
+	destination, _ := list.Find(specs.LocalPool)
+	return destination.IsEncrypted || !source.IsEncrypted
 }
 
 // IsPoolEncrypted reports whether a pool is known to be encrypted, as of the last Refresh.

@@ -43,13 +43,30 @@ func DrainAdvice(name string) string {
 }
 
 // DatabaseAdvice says how the drive of the state directory is replaced.
-const DatabaseAdvice = "If the rest of the state directory must leave the drive too, then run `vmctl node shutdown`, and copy it."
+const DatabaseAdvice = "If the drive also holds the state directory or its subdirectory guests, with UEFI variables and TPM state, " +
+	"then run `vmctl node shutdown`, and copy that too."
 
 // localDefinition returns what stands for specs.LocalPool where other pools have a stored definition.
 func (m *Manager) localDefinition() definition {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return definition{Path: m.stateDir, IsDetached: m.detachedMount != "", Mountpoint: m.detachedMount}
+}
+
+// MountRecord makes the next start of the agent wait for the drive of specs.LocalPool.
+type MountRecord interface {
+	Keep() error
+	Forget() error
+}
+
+// noteStateDir follows a successful check of specs.LocalPool.
+func (m *Manager) noteStateDir() {
+	if m.IsEncryptedAt != nil {
+		m.isStateEncrypted.Store(new(m.IsEncryptedAt(m.stateDir)))
+	}
+	if m.LocalMount != nil {
+		_ = m.LocalMount.Keep() // the next check tries again
+	}
 }
 
 // mountToDetach refuses specs.LocalPool unless it can be unmounted without the database.

@@ -15,6 +15,7 @@ import (
 	"vmctl/node/model"
 	"vmctl/node/records"
 	"vmctl/store"
+	"vmctl/vm"
 	"vmctl/vm/disk"
 )
 
@@ -210,12 +211,12 @@ func (m *Manager) moveLocalStates(move Move) error {
 
 // moveGuestDirs also covers the directories of guests that the database does not know.
 func (m *Manager) moveGuestDirs(move Move) error {
-	entries, err := os.ReadDir(filepath.Join(m.stateDir, "guests"))
+	entries, err := os.ReadDir(vm.GuestsDir(m.stateDir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	for _, entry := range entries {
-		dir := filepath.Join(m.stateDir, "guests", entry.Name())
+		dir := filepath.Join(vm.GuestsDir(m.stateDir), entry.Name())
 		err = errors.Join(err, move.Relink(dir))
 		if label, unread := records.ReadGuestMetadataFile(dir); unread == nil && move.Changes(label.LocalState()) {
 			label.Relocated = move.disks(label.Relocated)

@@ -54,6 +54,8 @@ func (d definition) location() string { return cmp.Or(d.Kind, "dir") + ":" + d.P
 type Manager struct {
 	// IsEncryptedAt examines a path, or the location of a pool that is no directory. It may be set before the first Refresh.
 	IsEncryptedAt func(location string) bool
+	// LocalMount may be set before the first Refresh.
+	LocalMount MountRecord
 
 	node, stateDir string
 	db             *store.DB

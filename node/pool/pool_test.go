@@ -8,6 +8,7 @@ import (
 
 	"vmctl/node/records"
 	"vmctl/store"
+	"vmctl/vm"
 	"vmctl/vm/specs"
 )
 
@@ -142,5 +143,20 @@ func TestSharedDirectory(t *testing.T) {
 	must(t, a.Remove(t.Context(), "nas"))
 	if b.Refresh(t.Context()); b.SharedProblem("nas") != "" || a.SharedProblem("nas") == "" {
 		t.Errorf("after the removal on a: %q on a, %q on b", a.SharedProblem("nas"), b.SharedProblem("nas"))
+	}
+}
+
+func TestStateAndLocalAreJudgedSeparately(t *testing.T) {
+	m, _ := newManager(t, "a")
+	guests := vm.GuestsDir(m.stateDir)
+	must(t, os.Mkdir(guests, 0o700))
+
+	for _, encrypted := range []string{m.stateDir, guests} {
+		m.IsEncryptedAt = func(path string) bool { return path == encrypted }
+		m.Refresh(t.Context())
+		state, local := m.IsStateEncrypted(), m.IsPoolEncrypted(specs.LocalPool)
+		if state != (encrypted == m.stateDir) || local != (encrypted == guests) {
+			t.Errorf("only %s is encrypted, but the state directory counts as %v, and the pool as %v", encrypted, state, local)
+		}
 	}
 }

@@ -120,20 +120,18 @@ func (m *Manager) check(ctx context.Context, name string, pool definition) Statu
 
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	storage := m.storage(pool)
-	if name == specs.LocalPool {
-		storage = directory{path: LocalDir(m.stateDir)}
+	storage, location := m.storage(pool), strings.TrimPrefix(pool.location(), "dir:")
+	if name == specs.LocalPool { // it may be on another drive than the state directory
+		location = LocalDir(m.stateDir)
+		storage = directory{path: location}
 	}
 	status, err := disk.WithinDeadline(ctx, storage.dir(), func() (Status, error) {
 		status, err := storage.inspect(ctx, pool.ID)
 		if err == nil && m.IsEncryptedAt != nil {
-			status.IsEncrypted = m.IsEncryptedAt(strings.TrimPrefix(pool.location(), "dir:"))
-		}
-		if status.IsEncrypted && name == specs.LocalPool { // the guests' directories may be on another drive
-			status.IsEncrypted = m.IsEncryptedAt(storage.dir())
+			status.IsEncrypted = m.IsEncryptedAt(location)
 		}
 		if err == nil && name == specs.LocalPool {
-			m.isStateEncrypted.Store(new(status.IsEncrypted))
+			m.noteStateDir()
 		}
 		return status, err
 	})

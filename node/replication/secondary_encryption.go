@@ -123,7 +123,8 @@ func (s *Secondary) whyNotEncrypted(ctx context.Context, request records.OpenRep
 		return pool.UnencryptedText(s.guest.Name(), d.Name, place+" of node "+s.guest.NodeName())
 	}
 
-	if slices.Contains(encrypted, pool.GuestFiles) && !s.host.Pools.IsStateEncrypted() && !now.LocalState().HasDisks() {
+	keepsFiles := s.host.Pools.IsStateEncrypted() && s.host.Pools.Statuses().KeepsFilesEncrypted(s.host.Peers.Info(owner).Pools)
+	if slices.Contains(encrypted, pool.GuestFiles) && !keepsFiles && !now.LocalState().HasDisks() {
 		return pool.UnencryptedText(s.guest.Name(), pool.GuestFiles, "node "+s.guest.NodeName())
 	}
 	return ""

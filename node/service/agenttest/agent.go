@@ -43,6 +43,7 @@ type Agent struct {
 	// The site's lock guards these.
 	missingPrerequisite error
 	encrypted           []string
+	unencrypted         string
 	pretendedInfo       *cluster.NodeInfo
 }
 
@@ -156,6 +157,13 @@ func (n *Agent) SetEncrypted(prefixes ...string) {
 	n.Site.mu.Lock()
 	defer n.Site.mu.Unlock()
 	n.encrypted = prefixes
+}
+
+// SetUnencrypted exempts what is below a path from SetEncrypted.
+func (n *Agent) SetUnencrypted(prefix string) {
+	n.Site.mu.Lock()
+	defer n.Site.mu.Unlock()
+	n.unencrypted = prefix
 }
 
 // ConfigureCluster changes the lease core's configuration without the checks of a command.

@@ -81,6 +81,9 @@ func (e Environment) CheckPrerequisites(vm.Platform, specs.Spec) error {
 func (e Environment) IsEncrypted(location string) bool {
 	e.agent.Site.mu.Lock()
 	defer e.agent.Site.mu.Unlock()
+	if e.agent.unencrypted != "" && strings.HasPrefix(location, e.agent.unencrypted) {
+		return false
+	}
 	return slices.ContainsFunc(e.agent.encrypted, func(prefix string) bool { return strings.HasPrefix(location, prefix) })
 }
 

@@ -82,7 +82,7 @@ func (r *Registrar) Run(ctx context.Context) {
 }
 
 func (r *Registrar) findOrphans() (list []orphanDir, err error) {
-	dir := filepath.Dir(vm.NewLayout(r.StateDir, "", "", "x").State)
+	dir := vm.GuestsDir(r.StateDir)
 	entries, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("look for the files of guests: %w", err)

@@ -11,6 +11,7 @@ import (
 	"vmctl/node/cli/clitest"
 	"vmctl/node/protocol"
 	"vmctl/node/service/agenttest"
+	"vmctl/vm"
 	"vmctl/vm/specs"
 )
 
@@ -120,6 +121,41 @@ func TestOnlyCopyStaysOnItsEncryptedHost(t *testing.T) {
 		clitest.Run(s.A, "vmctl node maintenance on")
 		wantCopy(s.B, id, false)
 		clitest.MustRun(s.A, "vmctl node maintenance off")
+	})
+}
+
+func TestEncryptedDriveOfLocalBesideAPlainSystem(t *testing.T) {
+	encryptLocal := func(host *agenttest.Agent) {
+		host.Must(os.MkdirAll(vm.GuestsDir(host.StateDir), 0o700))
+		host.SetEncrypted(vm.GuestsDir(host.StateDir))
+		settle()
+	}
+
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		encryptLocal(s.A)
+		createWithData(s, specs.ProtectNone)
+		wantConsentAsked(s.A, "vmctl migrate db --force")
+
+		encryptLocal(s.B)
+		clitest.MustRun(s.A, "vmctl migrate db --to b")
+	})
+}
+
+func TestFilesStayOffAPlainDriveOfLocal(t *testing.T) {
+	exposeLocal := func(host *agenttest.Agent) {
+		host.Must(os.MkdirAll(vm.GuestsDir(host.StateDir), 0o700))
+		host.SetUnencrypted(vm.GuestsDir(host.StateDir))
+		settle()
+	}
+
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		exposeLocal(s.B)
+		encrypt(s.A, s.B)
+		s.A.MustCreate(agenttest.Spec("diskless", specs.ProtectNone))
+		wantConsentAsked(s.A, "vmctl migrate diskless --force")
+
+		exposeLocal(s.A)
+		clitest.MustRun(s.A, "vmctl migrate diskless --to b")
 	})
 }
 

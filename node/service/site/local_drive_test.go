@@ -13,7 +13,9 @@ import (
 	"vmctl/node/cli/clitest"
 	"vmctl/node/records"
 	"vmctl/node/service/agenttest"
+	"vmctl/node/unlock"
 	"vmctl/store/needtest"
+	"vmctl/vm"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
@@ -30,7 +32,7 @@ func newDrive(s *agenttest.Site) (drive string) {
 
 // mountForLocal puts the guests' directories of host a on a drive, and returns the mount point.
 func mountForLocal(s *agenttest.Site, drive string) (point string) {
-	point = filepath.Join(s.A.StateDir, "guests")
+	point = vm.GuestsDir(s.A.StateDir)
 	s.Must(os.MkdirAll(point, 0o700))
 	s.Must(unix.Mount(drive, point, "", unix.MS_BIND, ""))
 	s.T.Cleanup(func() { _ = unix.Unmount(point, unix.MNT_DETACH) })
@@ -89,9 +91,6 @@ func TestReplaceTheDriveOfLocal(t *testing.T) {
 				}
 				mountForLocal(s, drive)
 				clitest.MustRun(s.A, attach)
-				clitest.MustRun(s.A, "vmctl node maintenance off")
-				time.Sleep(time.Minute)
-				wantProtected(s)
 				clitest.MustRun(s.A, "vmctl node maintenance off --failback")
 				time.Sleep(time.Minute)
 
@@ -144,6 +143,11 @@ func TestLocalOnADriveOfItsOwn(t *testing.T) {
 			t.Errorf("the host offers %d bytes", free)
 		}
 		wantOutput(t, clitest.Run(s.A, "vmctl vm disk rm db root"), filepath.Join(point, "removed", "db-root.raw"))
+
+		s.Must(unix.Unmount(point, unix.MNT_DETACH))
+		if unlock.GuestsMountOf(s.A.StateDir).Obstacle() == "" {
+			t.Error("the next start would not wait for the drive")
+		}
 	})
 }
 
@@ -172,7 +176,8 @@ func TestDisksLeaveTheDriveOfTheDatabase(t *testing.T) {
 		wantCopy(s.A, stopped, true)
 		wantProtected(s)
 
-		wantOutput(t, clitest.Run(s.A, "vmctl pool drain local new"), "no disk or replica")
+		wantOutput(t, clitest.Run(s.A, "vmctl pool drain local new"), "no disk or replica",
+			"TPM state stay in "+vm.GuestsDir(s.A.StateDir), "before you remove")
 		wantOutput(t, clitest.Run(s.A, "vmctl pool drain locl new"), `no pool "locl"`)
 
 		if len(s.Agents) == 2 {

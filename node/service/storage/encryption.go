@@ -66,7 +66,8 @@ func (s *Service) whyUnencryptedOn(node string, spec specs.Spec, disks []string,
 		}
 	}
 
-	if slices.Contains(disks, pool.GuestFiles) && !info.IsStateEncrypted {
+	keepsFiles := info.IsStateEncrypted && info.Pools.KeepsFilesEncrypted(s.pools.Statuses())
+	if slices.Contains(disks, pool.GuestFiles) && !keepsFiles {
 		return pool.UnencryptedText(spec.Name, pool.GuestFiles, "node "+node)
 	}
 	return ""

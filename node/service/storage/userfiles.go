@@ -76,7 +76,7 @@ func isWithin(path, dir string) bool {
 // CheckOutsideGuestDirs returns an error if a user-supplied path is inside a guest's directory. vmctl
 // deletes such a directory entirely, with the guest or after a migration.
 func (s *Service) CheckOutsideGuestDirs(operation, path string) error {
-	if isWithin(path, filepath.Dir(vm.NewLayout(s.StateDir, "", "", "any").State)) {
+	if isWithin(path, vm.GuestsDir(s.StateDir)) {
 		return api.Errorf(api.Conflict, "%s: %s is in the directory of a guest, whose files vmctl deletes", operation, path).WithHint("Use another directory.")
 	}
 	return nil
