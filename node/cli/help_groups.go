@@ -78,7 +78,7 @@ var flagGroups = map[string][]helpGroup{
 	"backup restore": {
 		{"Which backup", "id from origin"},
 		{"The restored guest", "as start instant no-memory cpus memory"},
-		{"Overrides", "discard-current full accept-loss force"},
+		{"Overrides", "discard-current full accept-loss allow-unencrypted force"},
 	},
 	"import": {
 		{"General", "name start dry-run force"},

@@ -90,13 +90,13 @@ func TestDumpRebuildsASite(t *testing.T) {
 			stored[name] = specOf(s.A, name)
 		}
 
-		expectOutput(t, s.A, "vmctl apply --dump "+oldRoot+"/dump", "11 files written", "guest-web.yaml: cloud_init.password", "witnesses")
+		expectOutput(t, s.A, "vmctl apply --dump "+oldRoot+"/dump", "12 files written", "guest-web.yaml: cloud_init.password", "witness-settings.yaml: token_file")
 		expectOutput(t, s.A, "vmctl apply --dump "+oldRoot+"/dump", "name a new or empty directory")
 		expectOutput(t, s.A, "vmctl apply -f "+oldRoot+"/dump", "nothing to change")
 		dumped = clitest.Run(s.B, "vmctl apply --dump").Stdout
 		var asJSON apply.Dump
 		s.Must(json.Unmarshal([]byte(clitest.Run(s.A, "vmctl --output json apply --dump").Stdout), &asJSON))
-		if len(asJSON.Files) != 11 || strings.Contains(dumped, "$6$") || strings.Contains(dumped, "kkkk") {
+		if len(asJSON.Files) != 12 || strings.Contains(dumped, "$6$") || strings.Contains(dumped, "kkkk") {
 			t.Errorf("%d files in JSON, and:\n%s", len(asJSON.Files), dumped)
 		}
 
