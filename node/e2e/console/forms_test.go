@@ -74,7 +74,8 @@ func (u *user) awaitSuccess() {
 	u.t.Helper()
 	u.waitUntil("!document.querySelector('dialog') || document.querySelector('dialog [role=alert]')")
 	var refusal string
-	if must(u.t, u.eval("document.querySelector('dialog')?.innerText ?? ''", &refusal)); refusal != "" {
+	must(u.t, u.eval("document.querySelector('dialog')?.innerText ?? ''", &refusal))
+	if refusal != "" {
 		u.t.Fatal(refusal)
 	}
 	u.awaitJobs()

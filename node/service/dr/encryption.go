@@ -29,8 +29,8 @@ func (w *worker) encryptionFor(st standing) (ofDisks, ofFiles bool) {
 	return !slices.ContainsFunc(pools, isPlain), w.Pools.IsStateEncrypted() && !isPlain(inbox)
 }
 
-// checkStaysEncrypted refuses to send a guest from encrypted storage to other storage. As with a replica, a site that has a
-// copy already goes on receiving.
+// checkStaysEncrypted refuses to send a guest from encrypted storage to other storage. As with a replica, replication to a
+// site that already has a recovery point continues.
 func checkStaysEncrypted(ctx context.Context, st standing, theirs offsite.Status) error {
 	spec := st.guest.Spec()
 	if spec.Protection.AllowUnencrypted || theirs.Newest != "" || theirs.HasFormerGuest {

@@ -20,7 +20,7 @@ func (r *Restorer) CheckEncryption(ctx context.Context, verb string, a Arrival) 
 	if g != nil {
 		isAllowed = g.Spec().Protection.AllowUnencrypted
 	}
-	if isAllowed || (a.IsClone && hasPartIn(g)) { // the latter is no more than `vm clone` does
+	if isAllowed || (a.IsClone && hasPartIn(g)) { // this host already stores the original's disks or replica
 		return nil
 	}
 
