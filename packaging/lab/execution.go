@@ -108,7 +108,7 @@ exec QEMU "$@"
 `
 
 // cachedProbes is a line of tracingQEMUScript that asks QEMU for each list of its capabilities only once.
-const cachedProbes = `case "$*" in *[\ =,]help|--version|"-machine none -accel tcg "*) answer="DIR/bin/answer$1$2"
+const cachedProbes = `case "$*" in *[\ =,]help|--version|"-machine none -accel tcg "*) answer="DIR/bin/answer$1$2$3"
   [ -e "$answer" ] || { QEMU "$@" >"$answer.$$" && mv "$answer.$$" "$answer"; }; exec cat "$answer";; esac
 `
 

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"vmctl/store/needtest"
+	"vmctl/vm/host"
 	"vmctl/vm/qmp"
 )
 
@@ -310,6 +311,22 @@ func TestParseVCPUState(t *testing.T) {
 	} {
 		if got := parseVCPUState(test.stat, test.err); got != test.want {
 			t.Errorf("%s: %d, want %d", name, got, test.want)
+		}
+	}
+}
+
+// Two of the probes begin with the same arguments. An agent that gets the other one's answer does not know its CPU.
+func TestCachedProbesAnswerAsQEMUDoes(t *testing.T) {
+	needtest.QEMU(t)
+	h := &Host{lab: &Lab{CacheProbes: true}, dir: filepath.Join(t.TempDir(), "a")}
+	if err := h.installQEMU(); err != nil {
+		t.Fatal(err)
+	}
+
+	for range 2 {
+		got, err := host.NewQEMUProber(h.DefaultQEMUPath(), nil).ProbeIfChanged()
+		if err != nil || !got.TCG.FeaturesKnown() || len(got.Machines) == 0 {
+			t.Errorf("the CPU is %+v, with %d machine types: %v", got.TCG, len(got.Machines), err)
 		}
 	}
 }
