@@ -20,6 +20,9 @@ import (
 // backup target never ends by itself.
 const offlineStreamExitTimeout = 5 * time.Second
 
+// negotiationTimeout is how long a new QEMU may take to accept the first command on one connection.
+const negotiationTimeout = 5 * time.Second
+
 // OfflineStream streams the disks of a stopped guest in a QEMU without a machine. `qemu-img rebase` cannot do this, because
 // it drops the backing file before the data is durable.
 type OfflineStream struct {
@@ -67,7 +70,7 @@ func (s OfflineStream) StreamFromBacking(ctx context.Context, diskName, path str
 			err = fmt.Errorf("stream disk %s: %s", diskName, strings.TrimSpace(stderr.String()))
 		}
 	}()
-	monitor, err := qmp.Dial(ctx, socket, s.Log)
+	monitor, err := dialStartingQEMU(ctx, socket, negotiationTimeout, s.Log)
 	if err != nil {
 		return err
 	}
@@ -79,6 +82,19 @@ func (s OfflineStream) StreamFromBacking(ctx context.Context, diskName, path str
 		return fmt.Errorf("stream disk %s: %w", diskName, err)
 	}
 	return BlockDevice{Monitor: monitor, Name: diskName}.StreamFromBacking(ctx, stream)
+}
+
+// dialStartingQEMU connects to a socket that has listened since before its QEMU began. QEMU sometimes greets such an early client,
+// but never answers its first command, so a connection that stays silent for timeout is replaced.
+func dialStartingQEMU(ctx context.Context, socket string, timeout time.Duration, log *slog.Logger) (*qmp.Client, error) {
+	for {
+		attempt, cancel := context.WithTimeout(ctx, timeout)
+		monitor, err := qmp.Dial(attempt, socket, log)
+		cancel()
+		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+			return monitor, err
+		}
+	}
 }
 
 // startNBDServerOutside makes QEMU serve a socket that it cannot create from within its sandbox.
