@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"slices"
 	"sync"
@@ -13,6 +14,7 @@ import (
 	"vmctl/node/cluster"
 	"vmctl/node/peerapi"
 	"vmctl/node/protocol"
+	"vmctl/node/task"
 	"vmctl/snapshot"
 	"vmctl/snapshot/repository"
 )
@@ -25,6 +27,9 @@ const idleTimeout = 30 * time.Second
 
 // remoteListTimeout limits how long a listing waits for the other nodes.
 const remoteListTimeout = 3 * time.Second
+
+// reachabilityInterval is how often an open connection checks that its node is still reachable.
+const reachabilityInterval = time.Second
 
 // errUnreachable means that a node does not answer, or does not support snapshots.
 var errUnreachable = errors.New("does not answer")
@@ -54,7 +59,7 @@ func (p *remoteStores) open(ctx context.Context, node string) (*snapshot.Store, 
 	}
 	store, ok := p.stores.Load(node)
 	if !ok {
-		transport := &http.Transport{DialContext: peerapi.Dialer(p.peers.DialBulk, node, ConnPurpose), IdleConnTimeout: idleTimeout}
+		transport := &http.Transport{DialContext: p.dialer(node), IdleConnTimeout: idleTimeout}
 		repo, err := repository.Open(ctx, repository.NewRemoteBackend(node, transport), repository.Options{FindSpare: p.findSpare})
 		if err != nil {
 			return nil, err
@@ -62,6 +67,38 @@ func (p *remoteStores) open(ctx context.Context, node string) (*snapshot.Store, 
 		store, _ = p.stores.LoadOrStore(node, snapshot.NewStore(repo))
 	}
 	return store.(*snapshot.Store), nil
+}
+
+// dialer returns connections that end once their node is unreachable. TCP would retransmit for many minutes, and a restore waits
+// for its copy while the guest is paused.
+func (p *remoteStores) dialer(node string) func(ctx context.Context, network, addr string) (net.Conn, error) {
+	dial := peerapi.Dialer(p.peers.DialBulk, node, ConnPurpose)
+	return func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := dial(ctx, network, addr)
+		if err != nil {
+			return nil, err
+		}
+
+		open, endWatch := context.WithCancel(context.Background())
+		watched := watchedConn{conn, endWatch}
+		go task.Every(open, reachabilityInterval, func() {
+			if !p.peers.IsReachable(node) {
+				watched.Close()
+			}
+		})
+		return watched, nil
+	}
+}
+
+// watchedConn is a connection with a goroutine that lasts as long as it does.
+type watchedConn struct {
+	net.Conn
+	endWatch context.CancelFunc
+}
+
+func (c watchedConn) Close() error {
+	c.endWatch()
+	return c.Conn.Close()
 }
 
 // ServeStore serves this node's snapshot store to another node on one connection.

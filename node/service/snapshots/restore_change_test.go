@@ -131,6 +131,25 @@ func TestPartnerGetsThePreviousStateBeforeItLosesADisk(t *testing.T) {
 	}
 }
 
+// A running guest would be paused for as long as the restore waits.
+func TestRestoreDoesNotWaitForALostPartner(t *testing.T) {
+	withLaterDisk(t, 2, func(t *testing.T, s *agenttest.Site) {
+		time.Sleep(time.Minute) // until b has the first snapshot
+		s.OnStep(func(step agenttest.Step) *agenttest.Fault {
+			if step.Host == "a" && strings.Contains(step.Subject, "PUT") {
+				return &agenttest.Fault{Kind: agenttest.Isolation, Hosts: []string{"b"}}
+			}
+			return nil
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+		defer cancel()
+
+		_, err := s.A.Client.RestoreSnapshot(ctx, "db", "first", api.RestoreOptions{}, agenttest.IgnoreProgress)
+		s.Must(ctx.Err())
+		s.A.WantRefusal(err, api.Unsafe, "cannot get a snapshot of it")
+	})
+}
+
 func TestRestoreKeepsTheVLAN(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 		spec := agenttest.Spec("web", specs.ProtectNone)
