@@ -17,18 +17,16 @@ type inheritance struct {
 	Cluster  string   `msgpack:"cluster"`
 	Settings []string `msgpack:"settings"`
 	Backups  []string `msgpack:"backups"`
-	// isReplaceable is set if the cluster has removed this node, and so still has the backup keys.
-	isReplaceable bool
 }
 
 var inheritanceTable = store.NewTable[inheritance]("inheritance")
 
 // inheritanceAt returns what this node has of its cluster now.
-func inheritanceAt(tx *store.Tx, cluster string, isRemoved bool) (inheritance, error) {
+func inheritanceAt(tx *store.Tx, cluster string) (inheritance, error) {
 	settings, settingsErr := records.SharedSettings.List(tx, "")
 	backups, backupsErr := records.Backups.List(tx, "")
 
-	left := inheritance{Cluster: cluster, isReplaceable: isRemoved}
+	left := inheritance{Cluster: cluster}
 	for _, row := range settings {
 		if !strings.HasPrefix(row.Key, records.KindHost+"/") {
 			left.Settings = append(left.Settings, row.Key)
@@ -44,7 +42,7 @@ func inheritanceAt(tx *store.Tx, cluster string, isRemoved bool) (inheritance, e
 // otherwise when it enters another cluster.
 func (m *Members) PreviewLeave() (keys []string, isAtOnce bool, _ error) {
 	err := m.db.View(func(tx *store.Tx) error {
-		left, err := inheritanceAt(tx, "", false)
+		left, err := inheritanceAt(tx, "")
 		if err != nil {
 			return err
 		}
@@ -57,9 +55,9 @@ func (m *Members) PreviewLeave() (keys []string, isAtOnce bool, _ error) {
 func (m *Members) isRemoved() bool { return m.IsSelfExpelled() || m.gate.Standing().IsFinal() }
 
 // leaveSettings is part of the transaction in which this node leaves a cluster. A host that the cluster has removed, and a copy of
-// a host, keep nothing.
+// a host, keep only the backup keys that another node may lack. Any other host keeps all of them, because its cluster may end.
 func leaveSettings(tx *store.Tx, cluster string, isRemoved bool) error {
-	left, err := inheritanceAt(tx, cluster, isRemoved)
+	left, err := inheritanceAt(tx, cluster)
 	hosts, hostsErr := records.SharedSettings.List(tx, records.KindHost+"/")
 	for _, row := range hosts { // the other hosts' notification targets, thresholds and consoles
 		err = errors.Join(err, records.SharedSettings.Delete(tx, row.Key))
@@ -71,10 +69,10 @@ func leaveSettings(tx *store.Tx, cluster string, isRemoved bool) error {
 
 	if isRemoved {
 		_, err = left.discard(tx)
-		return err
+	} else {
+		_, err = inheritanceTable.Put(tx, store.SingletonKey, left)
 	}
-	_, err = inheritanceTable.Put(tx, store.SingletonKey, left)
-	return err
+	return errors.Join(err, records.ForgetSharedKeys(tx))
 }
 
 // DiscardInheritance is part of the transaction in which this node enters a cluster. Unless that is the one that it has left, it
@@ -145,9 +143,7 @@ func (left inheritance) discardBackups(tx *store.Tx) error {
 			continue
 		}
 
-		if !left.isReplaceable {
-			err = errors.Join(err, records.KeepKeysLocally(tx, row.Value))
-		}
+		err = errors.Join(err, records.KeepKeysLocally(tx, row.Value))
 		err = errors.Join(err, records.Backups.Delete(tx, row.Key))
 	}
 	return err

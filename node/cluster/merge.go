@@ -45,6 +45,10 @@ func (x *RecordSyncer) MergeFromPeer(node string, theirs SyncMessage) error {
 	if err != nil {
 		return err
 	}
+	if theirs.Digest == ours.digest {
+		x.noteSharedKeys(node, ours)
+	}
+
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	peer := x.peer(node)
@@ -56,6 +60,24 @@ func (x *RecordSyncer) MergeFromPeer(node string, theirs SyncMessage) error {
 	}
 	peer.info, peer.digests, peer.infoSeq = theirs.Node, theirs.Digest != 0, peer.infoSeq+1
 	return nil
+}
+
+// noteSharedKeys records that a node has the same backup keys, so that this one can drop them when it is removed.
+func (x *RecordSyncer) noteSharedKeys(node string, ours *sharedRecords) {
+	x.mu.Lock()
+	isNoted := x.peer(node).sharedDigest == ours.digest
+	x.mu.Unlock()
+	if isNoted {
+		return
+	}
+
+	if err := records.NoteSharedKeys(x.db, node, x.members.Peers(), ours.backups); err != nil { // the next sync tries again
+		x.log.Debug("cannot record which backup keys another node has", "node", node, "error", err)
+		return
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.peer(node).sharedDigest = ours.digest
 }
 
 // storeNewer stores the newer records of a message in one transaction, and returns the guest records among them.

@@ -80,6 +80,8 @@ type peerSync struct {
 	versions map[string]records.GuestRecordVersion // its record versions at the last sync; replaced, never modified
 	digests  bool                                  // it accepts brief messages
 	kick     chan struct{}                         // capacity 1; requests a sync
+
+	sharedDigest uint64 // of the records for which noteSharedKeys has last succeeded
 }
 
 // peer returns the state of a node. The caller must hold x.mu.

@@ -48,8 +48,12 @@ var FormerSiteKeys = store.NewTable[BackupTarget]("former-site-keys")
 
 // KeepKeysLocally adds the keys of an entry of the backup catalog to FormerSiteKeys. That includes those that a user has chosen,
 // because whoever enters the next cluster has not asked for the target's removal, and may not have them.
+// It omits those that all other nodes are known to have.
 func KeepKeysLocally(tx *store.Tx, entry BackupCatalogEntry) error {
 	for _, target := range keysOf(entry.AsSetting()) {
+		if isKeyShared(tx, target) {
+			continue
+		}
 		_, err := FormerSiteKeys.Put(tx, keyID(target), target)
 		if err != nil {
 			return fmt.Errorf("keep the key of %s: %w", target.URL, err)
