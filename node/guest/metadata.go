@@ -125,6 +125,27 @@ func (mf *MetadataFile) metadataOf(s state.State, membership ClusterMembership) 
 	}
 }
 
+// WithholdSecrets replaces the secrets in the metadata file with placeholders. Another host must have them.
+func (mf *MetadataFile) WithholdSecrets() error {
+	dir := mf.guest.Layout.State
+	return mf.guest.WithRecordWritesBlocked(func(s state.State) error {
+		if s.Removed() || !s.Record().LacksSecrets {
+			return nil
+		}
+		label, err := records.ReadGuestMetadataFile(dir)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if err != nil || label.LacksSecrets {
+			return err
+		}
+
+		label.Spec = label.Spec.WithoutSecrets()
+		label.LacksSecrets = true
+		return label.Write(dir)
+	})
+}
+
 // unfinishedRestore counts a pending protection as the rest of an instant restore, because the metadata file has no operations.
 func unfinishedRestore(record records.Guest) *records.InstantRestore {
 	if pending, isPending := record.PendingProtection(); isPending && record.InstantRestore == nil {

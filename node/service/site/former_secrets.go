@@ -26,7 +26,7 @@ func (s *SecretEraser) Run(ctx context.Context) {
 	})
 }
 
-// erase withholds the secrets in the records, and then overwrites the database's free pages, which still have them.
+// erase withholds the secrets in the records and metadata files, and then overwrites the database's free pages, which still have them.
 func (s *SecretEraser) erase() error {
 	withheld := map[string]bool{}
 	for _, g := range s.Guests.List() {
@@ -36,8 +36,16 @@ func (s *SecretEraser) erase() error {
 				return err
 			}
 		}
-		if g.State().Record().LacksSecrets {
-			withheld[g.ID] = true
+		if !g.State().Record().LacksSecrets {
+			continue
+		}
+
+		withheld[g.ID] = true
+		if !s.isBystander(g) {
+			continue
+		}
+		if err := g.Metadata.WithholdSecrets(); err != nil { // the other guests' secrets must still go
+			g.Log.Warn("cannot erase the secrets in the guest's directory; will retry", "error", err)
 		}
 	}
 	if maps.Equal(withheld, s.erased) {

@@ -46,3 +46,28 @@ func TestPartnerKeepsSecretsStoredEarlier(t *testing.T) {
 		wantBootsWithSecrets(partner, id)
 	})
 }
+
+func TestFormerHostOfAGuestKeepsNoSecrets(t *testing.T) {
+	for way, leave := range map[string]func(*agenttest.Site){
+		"as its owner": func(s *agenttest.Site) {
+			createWithSecrets(s, specs.ProtectNone, rootDisk)
+			clitest.MustRun(s.A, "vmctl migrate db --to b")
+			clitest.MustRun(s.B, "vmctl migrate db --to a")
+		},
+		"as its partner": func(s *agenttest.Site) {
+			createWithSecrets(s, specs.ProtectRestart, rootDisk)
+			clitest.MustRun(s.A, "vmctl vm set db --protection none")
+		},
+	} {
+		t.Run(way, func(t *testing.T) {
+			withSites(t, func(t *testing.T, s *agenttest.Site) {
+				leave(s)
+				encrypt(s.A)
+				time.Sleep(5 * time.Minute)
+				for _, host := range s.Agents[1:] {
+					wantOnDrive(host, false, secrets...)
+				}
+			})
+		})
+	}
+}
