@@ -169,6 +169,8 @@ type DRTestOptions struct {
 	Networks map[string]string `json:"networks,omitempty"`
 	Pools    map[string]string `json:"pools,omitempty"`
 	GuestSize
+	// AllowUnencrypted lets points on encrypted storage become guests on unencrypted storage.
+	AllowUnencrypted bool `json:"allow_unencrypted,omitempty"`
 }
 
 // DRPromoteOptions start guests from their points for real.
@@ -181,6 +183,8 @@ type DRPromoteOptions struct {
 	ConfirmSiteOff bool              `json:"confirm_site_off,omitempty"`
 	Force          bool              `json:"force,omitempty"`
 	GuestSize
+	// AllowUnencrypted lets points on encrypted storage become guests on unencrypted storage.
+	AllowUnencrypted bool `json:"allow_unencrypted,omitempty"`
 }
 
 // DRMoveOptions move a guest between two working sites.

@@ -53,7 +53,7 @@ func drCommand() *cli.Command {
 				&cli.StringFlag{Name: "console", Usage: "a guest has booted when its serial console shows `TEXT`", DefaultText: "login:"},
 				&cli.DurationFlag{Name: "timeout", Usage: "wait up to `TIME` for each guest to boot", Value: 10 * time.Minute},
 				recoveryCPUsFlag(), recoveryMemoryFlag(),
-				forceFlag("only warn if bridges, free memory or space are lacking"),
+				forceFlag("only warn if bridges, free memory or space are lacking"), unencryptedRestoreFlag(),
 			}, mappingFlags()...),
 			Action: drTest,
 		},
@@ -64,7 +64,7 @@ func drCommand() *cli.Command {
 			Flags: append([]cli.Flag{
 				siteFlag(), pointFlag(), switchFlag("confirm-site-off", "confirm that the guests do not run at the other site"), asFlag(),
 				recoveryCPUsFlag(), recoveryMemoryFlag(),
-				forceFlag("skip the checks of bridges, memory and space"),
+				forceFlag("skip the checks of bridges, memory and space"), unencryptedRestoreFlag(),
 			}, mappingFlags()...),
 			Action: drPromote,
 		},
@@ -277,7 +277,7 @@ func drTest(c *cli.Context) error {
 	onProgress, done := drProgress(c)
 	work, err := drClient(c).Test(c.Context, c.Args().First(), api.DRTestOptions{
 		Also: c.Args().Tail(), Point: c.String("point"), Keep: c.Bool("keep"), Console: c.String("console"), TimeoutSeconds: timeout.Seconds(),
-		Force: c.Bool("force"), Networks: networks, Pools: pools, GuestSize: size,
+		Force: c.Bool("force"), Networks: networks, Pools: pools, GuestSize: size, AllowUnencrypted: c.Bool("allow-unencrypted"),
 	}, onProgress)
 	if done(); err != nil {
 		return err
@@ -313,7 +313,7 @@ func drPromote(c *cli.Context) error {
 	onProgress, done := drProgress(c)
 	work, err := drClient(c).Promote(c.Context, c.Args().First(), api.DRPromoteOptions{
 		Also: c.Args().Tail(), Point: c.String("point"), As: c.String("as"), Networks: networks, Pools: pools,
-		ConfirmSiteOff: c.Bool("confirm-site-off"), Force: c.Bool("force"), GuestSize: size,
+		ConfirmSiteOff: c.Bool("confirm-site-off"), Force: c.Bool("force"), GuestSize: size, AllowUnencrypted: c.Bool("allow-unencrypted"),
 	}, onProgress)
 	if done(); err != nil {
 		return err

@@ -49,3 +49,8 @@ func (s *sharedRecords) omitIncomplete(k *SyncMessage) {
 		}
 	}
 }
+
+// EncryptedFiles is pool.Manager.EncryptedFiles of the node.
+func (info NodeInfo) EncryptedFiles() []string {
+	return info.Pools.EncryptedFiles(info.IsStateEncrypted)
+}

@@ -98,6 +98,9 @@ type localNode struct {
 	sharedBlocks disk.SharedBlocks
 }
 
+// Pools returns the pools of this host.
+func (a *Manager) Pools() *pool.Manager { return a.host.Pools }
+
 // NewManager returns an empty Manager. Call Load to populate it.
 func NewManager(deps NodeDeps) *Manager {
 	a := &Manager{byID: map[string]*Guest{}, cleaning: map[string]*Guest{}, added: make(chan struct{}, 1)}

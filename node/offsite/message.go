@@ -40,11 +40,12 @@ type Status struct {
 	// The holder says which size its takeover has chosen, and repeats the warnings of that, one on each line.
 	Size            Size   `msgpack:"size,omitempty"`
 	ArrivalWarnings string `msgpack:"arrival_warnings,omitempty"`
-	// The site with the copy says whether the guest's disks, and its other files, would be on encrypted storage there, both as
-	// points and after a promotion. HasFormerGuest says that it still has the guest from an earlier tenure.
-	EncryptsDisks  bool `msgpack:"encrypts_disks,omitempty"`
-	EncryptsFiles  bool `msgpack:"encrypts_files,omitempty"`
-	HasFormerGuest bool `msgpack:"has_former,omitempty"`
+	// The site with the copy says whether the guest's disks, its spec and its boot files would be on encrypted storage there, both
+	// as points and after a promotion. HasFormerGuest says that it still has the guest from an earlier tenure.
+	EncryptsDisks     bool `msgpack:"encrypts_disks,omitempty"`
+	EncryptsFiles     bool `msgpack:"encrypts_files,omitempty"`
+	EncryptsBootFiles bool `msgpack:"encrypts_boot,omitempty"`
+	HasFormerGuest    bool `msgpack:"has_former,omitempty"`
 
 	protocol.SiteStatusFlags
 

@@ -4,14 +4,22 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
 
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
 
-// GuestFiles stands, in a list of a guest's encrypted disks, for what it has in the state directory: its spec, kernel, initrd, CD
-// images and snapshots. No disk can have this name.
-const GuestFiles = "/files"
+// These stand for a guest's other files in a list of its encrypted disks. No disk can have such a name.
+const (
+	// GuestFiles are in the state directory: the guest's spec and snapshots.
+	GuestFiles = "/files"
+	// BootFiles are in specs.LocalPool, which may have a drive of its own: the guest's kernel, initrd and CD images.
+	BootFiles = "/boot"
+)
+
+// IsFiles reports whether a name in a list of encrypted disks is GuestFiles or BootFiles.
+func IsFiles(name string) bool { return name == GuestFiles || name == BootFiles }
 
 // IsStateEncrypted reports whether the state directory is known to be on encrypted storage.
 func (m *Manager) IsStateEncrypted() bool {
@@ -26,18 +34,29 @@ func (m *Manager) IsStateEncrypted() bool {
 
 // EncryptedFiles ends a list of a guest's encrypted disks on this host.
 func (m *Manager) EncryptedFiles() []string {
-	if m.IsStateEncrypted() {
-		return []string{GuestFiles}
-	}
-	return nil
+	return m.Statuses().EncryptedFiles(m.IsStateEncrypted())
 }
 
-// KeepsFilesEncrypted reports whether a host with these pools, and an encrypted state directory, may get the GuestFiles of a
-// host with the pools from. Some of those files are in specs.LocalPool, which may have a drive of its own.
-func (list Statuses) KeepsFilesEncrypted(from Statuses) bool {
-	source, _ := from.Find(specs.LocalPool)
-	destination, _ := list.Find(specs.LocalPool)
-	return destination.IsEncrypted || !source.IsEncrypted
+// EncryptedFiles returns those of GuestFiles and BootFiles that a host with these pools has on encrypted storage.
+func (list Statuses) EncryptedFiles(isStateEncrypted bool) (names []string) {
+	if isStateEncrypted {
+		names = append(names, GuestFiles)
+	}
+	if local, _ := list.Find(specs.LocalPool); local.IsEncrypted {
+		names = append(names, BootFiles)
+	}
+	return names
+}
+
+// ExposedFiles returns GuestFiles or BootFiles if that is among a guest's encrypted disks, and not among a host's EncryptedFiles.
+// Otherwise it returns "".
+func ExposedFiles(encrypted, ofHost []string) string {
+	for _, name := range encrypted {
+		if IsFiles(name) && !slices.Contains(ofHost, name) {
+			return name
+		}
+	}
+	return ""
 }
 
 // IsPoolEncrypted reports whether a pool is known to be encrypted, as of the last Refresh.
@@ -67,7 +86,7 @@ func (m *Manager) IsEncrypted(ctx context.Context, path string) bool {
 	return isEncrypted
 }
 
-// UnencryptedText says why a copy of a guest's disk, or of its GuestFiles, may not go to a place, and how the user can allow it.
+// UnencryptedText says why a copy of a guest's disk, or of its other files, may not go to a place, and how the user can allow it.
 func UnencryptedText(guest, diskName, place string) string {
 	return fmt.Sprintf("%s; `vmctl vm set %s --allow-unencrypted` accepts that", ExposureText(diskName, place), guest)
 }
@@ -75,9 +94,13 @@ func UnencryptedText(guest, diskName, place string) string {
 // ExposureText is UnencryptedText without the remedy.
 func ExposureText(diskName, place string) string {
 	what := "disk " + diskName
-	if diskName == GuestFiles {
-		what = "its spec, boot files and snapshots"
+	switch diskName {
+	case GuestFiles:
+		what = "its spec and snapshots"
 		place = "the state directory of " + place
+	case BootFiles:
+		what = "its boot files"
+		place = "pool " + specs.LocalPool + " of " + place
 	}
 	return fmt.Sprintf("%s would go from encrypted storage to %s, which is not known to be encrypted", what, place)
 }

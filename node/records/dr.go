@@ -74,7 +74,7 @@ func ForgetReplicationOfAbsentGuests(tx *store.Tx) error {
 }
 
 // DiscardSetting deletes a shared setting without a tombstone. A DRSource that a claim names loses only its token, because
-// without it a guest that has come from that site would start without asking there.
+// it says where that site's recovery points are, and how its guests are mapped.
 func DiscardSetting(tx *store.Tx, key string, setting Setting) error {
 	site, isSource := strings.CutPrefix(key, KindDRSource+"/")
 	if !isSource || len(setting.Value) == 0 {

@@ -13,7 +13,7 @@ const KindEncryptedDisks = "encrypted-disks"
 // EncryptedDisks lists the disks and replicas that one host has, or had until a failure, on encrypted storage.
 type EncryptedDisks struct {
 	Node    string              `msgpack:"node"`
-	ByGuest map[string][]string `msgpack:"guests"` // the names of the disks, and pool.GuestFiles, by the guest's UUID
+	ByGuest map[string][]string `msgpack:"guests"` // the names of the disks and of the other files (see pool.IsFiles), by the guest's UUID
 }
 
 // EncryptedDiskRecords returns the records of all hosts.

@@ -82,7 +82,7 @@ func (s *partnerClient) checkKnowsEncryption(ctx context.Context) error {
 }
 
 // encryptedDisks returns the disks of spec whose new copies must be on encrypted storage, because they are here. They may
-// include pool.GuestFiles.
+// include pool.GuestFiles and pool.BootFiles.
 func (s *partnerClient) encryptedDisks(ctx context.Context, spec specs.Spec) []string {
 	if spec.Protection.AllowUnencrypted {
 		return nil

@@ -30,11 +30,7 @@ func (s *Secondary) checkStaysEncrypted(ctx context.Context, request records.Ope
 
 // checkMayStoreFiles is like checkStaysEncrypted for the boot files, which arrive before the request for a replica.
 func (s *Secondary) checkMayStoreFiles(ctx context.Context, sender string) error {
-	var request records.OpenReplicaRequest
-	if s.host.Peers.Info(sender).IsStateEncrypted {
-		request.Encrypted = []string{pool.GuestFiles}
-	}
-
+	request := records.OpenReplicaRequest{Encrypted: s.host.Peers.Info(sender).EncryptedFiles()}
 	if s.whyNotEncrypted(ctx, request) == "" {
 		return nil // a refusal of the disks still holds
 	}
@@ -123,9 +119,9 @@ func (s *Secondary) whyNotEncrypted(ctx context.Context, request records.OpenRep
 		return pool.UnencryptedText(s.guest.Name(), d.Name, place+" of node "+s.guest.NodeName())
 	}
 
-	keepsFiles := s.host.Pools.IsStateEncrypted() && s.host.Pools.Statuses().KeepsFilesEncrypted(s.host.Peers.Info(owner).Pools)
-	if slices.Contains(encrypted, pool.GuestFiles) && !keepsFiles && !now.LocalState().HasDisks() {
-		return pool.UnencryptedText(s.guest.Name(), pool.GuestFiles, "node "+s.guest.NodeName())
+	exposed := pool.ExposedFiles(encrypted, s.host.Pools.EncryptedFiles())
+	if exposed != "" && !now.LocalState().HasDisks() {
+		return pool.UnencryptedText(s.guest.Name(), exposed, "node "+s.guest.NodeName())
 	}
 	return ""
 }

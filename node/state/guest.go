@@ -153,7 +153,7 @@ func (g *Guest) DiskFile(d specs.Disk) vm.DiskFile {
 	return g.DiskLayout().DiskFile(d, g.State().local.Replica)
 }
 
-// EncryptedDisks returns the names of the disks of spec that this host has on encrypted storage. They may include pool.GuestFiles.
+// EncryptedDisks returns the names of the disks of spec that this host has on encrypted storage, and the EncryptedFiles of its pools.
 func (g *Guest) EncryptedDisks(ctx context.Context, spec specs.Spec) (names []string) {
 	for _, d := range spec.LocalDisks() {
 		if g.host.Pools.IsEncrypted(ctx, g.DiskFile(d).Path) {

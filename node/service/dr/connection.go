@@ -343,9 +343,8 @@ func (w *worker) status(st standing, now workerState) offsite.Status {
 	} else if st.progress != nil {
 		mine.Obstacle = st.progress.Obstacle
 	}
-	if !st.claim.IsOwn {
-		mine.EncryptsDisks, mine.EncryptsFiles = w.encryptionFor(st)
-		mine.HasFormerGuest = st.hasOwnGuest()
+	if !st.claim.IsHeld() {
+		mine = w.withEncryption(mine, st)
 	}
 	return mine
 }

@@ -23,6 +23,8 @@ type choices struct {
 	mapping offsite.Mapping
 	size    api.GuestSize
 	force   bool // a move skips the checks that a forced promotion skips
+
+	allowUnencrypted bool
 }
 
 // arrivalOf returns the guest that a takeover would create.
@@ -37,6 +39,10 @@ func (s *Service) arrivalOf(c candidate, chosen choices) snapshots.Arrival {
 
 // checkFit fails unless this host can take all of the guests over.
 func (s *Service) checkFit(ctx context.Context, verb string, force bool, chosen choices, list ...candidate) error {
+	if err := s.checkPointsStayEncrypted(ctx, verb, chosen, list); err != nil {
+		return err
+	}
+
 	var arrivals []snapshots.Arrival
 	for _, c := range list {
 		arrivals = append(arrivals, s.arrivalOf(c, chosen))
@@ -83,6 +89,10 @@ func (s *Service) rehearseChecks(ctx context.Context, list []candidate, chosen c
 		return nil, err
 	}
 
+	if err := s.checkPointsStayEncrypted(ctx, "test", chosen, list); err != nil {
+		return nil, err
+	}
+
 	const refused = "a promotion would be refused"
 	list = slices.DeleteFunc(slices.Clone(list), func(c candidate) bool { return c.claim.IsHeld() && c.guest != nil })
 	if err := s.checkFit(ctx, "promote", false, chosen, list...); err != nil {
@@ -119,6 +129,9 @@ func (w *worker) prepareMove(ctx context.Context, c candidate, request offsite.M
 	}
 	if err := w.service.checkUnopposed(c, chosen.name); err != nil {
 		return err
+	}
+	if err := w.service.checkPointsStayEncrypted(ctx, "take over", chosen, []candidate{c}); err != nil {
+		return api.AsError(err).WithHint("Map its pools to encrypted ones, or accept it with `vmctl vm set %s --allow-unencrypted` where it runs.", c.name())
 	}
 	if err := w.service.checkFit(ctx, "take over", chosen.force, chosen, c); err != nil {
 		return err

@@ -200,6 +200,9 @@ func (s *Service) Confirm(ctx context.Context, id string) error {
 
 // askBeforeStart learns the other site's tenure. The accepting site cannot dial, so it asks on the session that replicates.
 func (w *worker) askBeforeStart(ctx context.Context, st standing) error {
+	if st.hasLostSource() { // a site of that name which this one dials is another one
+		return api.Errorf(api.NotFound, "it is no longer accepted here; run `vmctl dr accept %s`", st.claim.Site)
+	}
 	if st.source == nil {
 		_, err := w.ask(ctx, st)
 		return err

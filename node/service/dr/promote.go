@@ -106,7 +106,8 @@ func (s *Service) Promote(ctx context.Context, guestName, site string, o api.DRP
 			return work, err
 		}
 	}
-	if err := s.checkFit(ctx, "promote", o.Force, choices{name: o.As, mapping: mapping, size: o.GuestSize}, list...); err != nil {
+	chosen := choices{name: o.As, mapping: mapping, size: o.GuestSize, allowUnencrypted: o.AllowUnencrypted}
+	if err := s.checkFit(ctx, "promote", o.Force, chosen, list...); err != nil {
 		return work, err
 	}
 	for i, c := range list {

@@ -33,7 +33,7 @@ func (s *Service) Test(ctx context.Context, guestName, site string, o api.DRTest
 	if err != nil {
 		return work, err
 	}
-	chosen := choices{mapping: offsite.Mapping{Networks: o.Networks, Pools: o.Pools}, size: o.GuestSize}
+	chosen := choices{mapping: offsite.Mapping{Networks: o.Networks, Pools: o.Pools}, size: o.GuestSize, allowUnencrypted: o.AllowUnencrypted}
 	work.Warnings, err = s.rehearseChecks(ctx, list, chosen, o.Force)
 	if err != nil {
 		return work, err

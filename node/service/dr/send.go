@@ -85,6 +85,7 @@ func (w *worker) sendPoint(ctx context.Context, st standing, session *offsite.Se
 	if err := checkStaysEncrypted(ctx, st, session.Theirs()); err != nil {
 		return point, err
 	}
+	w.noteExposure(ctx, st, session)
 	store, own, err := w.ownPoints(ctx)
 	if err != nil {
 		return point, err
@@ -160,6 +161,11 @@ func (w *worker) showActivity() (show func(offsite.Activity), hide func()) {
 
 // resend gives the point of a handover to a node of the other site that lacks it.
 func (w *worker) resend(ctx context.Context, st standing, session *offsite.Session) error {
+	if session.Protocol().KnowsEncryption() { // release 0.5.0 does not say whether it has the former guest
+		if err := checkStaysEncrypted(ctx, st, session.Theirs()); err != nil {
+			return err
+		}
+	}
 	store, points, err := w.service.pointsOf(ctx, st)
 	id := st.claim.Tenure.HandoverPoint
 	if i := slices.IndexFunc(points, func(p offsite.Point) bool { return p.ID == id }); i >= 0 {

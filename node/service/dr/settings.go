@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"regexp"
+	"slices"
 	"strings"
 
 	"vmctl/node/api"
@@ -248,11 +249,15 @@ func (s *Service) AddSite(ctx context.Context, name string, o api.DRSiteOptions)
 func (s *Service) RemoveSite(_ context.Context, name string) error {
 	st, err := s.claims.withSite(standing{}, name)
 	all, failure := s.claims.standings()
+	all = slices.DeleteFunc(all, func(other standing) bool { return other.claim.Site != name })
+	if slices.ContainsFunc(all, standing.hasLostSource) { // a site of that name which this one dials is another one, and stays
+		return s.forgetSource(all, "the guests of site "+name+" no longer ask it before they start")
+	}
 	if err = cmp.Or(err, failure); err != nil || st.site == nil && st.source == nil {
 		return cmp.Or(err, errNoSite(name))
 	}
 	for _, other := range all {
-		if other.claim.Site == name && (other.enabled != nil || other.claim.IsOwn && other.claim.Stage < offsite.Held) {
+		if other.enabled != nil || other.claim.IsOwn && other.claim.Stage < offsite.Held {
 			return api.Errorf(api.Conflict, "remove site %s: %s is replicated with it", name, other.name()).WithHint("First run `vmctl dr disable %s`.", other.name())
 		}
 	}
@@ -270,8 +275,19 @@ func (s *Service) RemoveSite(_ context.Context, name string) error {
 	} else {
 		err, text = s.sources.Set(name, nil), text+"; its recovery points stay in dr/"+name+" of pool "+st.source.Pool+" on node "+st.source.Node
 	}
-	if err == nil {
-		s.Journal.Record(events.Info, "dr-site-changed", "", text)
+	if err != nil {
+		return err
 	}
-	return err
+	return s.forgetSource(all, text)
+}
+
+// forgetSource ends the removal of a site, whose guests may then start here without its answer.
+func (s *Service) forgetSource(guests []standing, event string) error {
+	for _, st := range guests {
+		if err := s.claims.changeProgress(st.id, false, func(p *progress) { p.ExpectsSource = false }); err != nil {
+			return err
+		}
+	}
+	s.Journal.Record(events.Info, "dr-site-changed", "", event)
+	return nil
 }

@@ -30,6 +30,9 @@ type progress struct {
 
 	NICNeeds specs.NICNeeds `msgpack:"nic_needs"` // as the holder has told the site with the copy
 
+	// ExpectsSource is set from when the accepting site sees the guest until a user removes the guest's site here.
+	ExpectsSource bool `msgpack:"expects_source,omitempty"`
+
 	Superseded supersededMark `msgpack:"superseded,omitempty"`
 }
 
@@ -110,7 +113,7 @@ func (st standing) name() string {
 
 // isListed reports whether the guest concerns the user, and is more than a generation that must be remembered.
 func (st standing) isListed() bool {
-	return st.enabled != nil || st.progress != nil && (st.site != nil || st.source != nil) || st.guest != nil && st.claim.IsFenced()
+	return st.enabled != nil || st.progress != nil && (st.site != nil || st.source != nil) || st.guest != nil && st.claim.IsFenced() || st.hasLostSource()
 }
 
 // isReplicating reports whether the two sites keep a connection about the guest.
@@ -130,10 +133,17 @@ func (st standing) rpo() time.Duration {
 	switch {
 	case st.enabled != nil:
 		return st.enabled.RPO
-	case st.source != nil && st.progress != nil:
+	case st.source != nil && st.progress != nil, st.hasLostSource():
 		return st.progress.RPO
 	}
 	return 0
+}
+
+// hasLostSource reports whether this site holds a guest of another one that is no longer accepted, although no user has removed it.
+// That follows a join with a host that has removed a site of the same name. The other site can still promote the guest.
+func (st standing) hasLostSource() bool {
+	wasReplicated := st.progress != nil && st.progress.ExpectsSource && st.progress.RPO > 0
+	return wasReplicated && st.source == nil && st.enabled == nil && st.guest != nil && st.claim.IsHeld()
 }
 
 // isGated reports whether a cold start must ask the other site.

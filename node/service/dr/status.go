@@ -102,6 +102,9 @@ func (s *Service) viewGuest(st standing) api.DRGuest {
 	switch {
 	case st.claim.IsOwn && st.claim.Stage < offsite.Held || st.isHandedOver():
 		view.State = api.DRTakingOver
+	case st.hasLostSource():
+		view.State = api.DRLate
+		view.Problem = fmt.Sprintf("the site is unknown here; run `vmctl dr accept %s`, or `vmctl dr site rm %[1]s` if it is gone for good", view.Site)
 	case st.enabled != nil && st.guest != nil && st.site == nil:
 		view.State, view.Problem = api.DRLate, fmt.Sprintf("the site is unknown here; run `vmctl dr site add %s`", view.Site)
 	case st.enabled != nil && st.guest != nil && st.isOfFormerID():
@@ -144,12 +147,18 @@ func (s *Service) updateAlarms(responsible []standing) {
 			raised[[2]string{alarmLate, subject}] = fmt.Sprintf("the copy of %s, with site %s, is from %s and older than its RPO of %v%s",
 				view.VM, view.Site, localtime.Format(view.Time.Time), st.rpo(), reason)
 		}
+		exposure := s.workerOf(st.id).state().exposure
+		isSending := st.claim.IsHeld() && st.guest != nil && st.isReplicating()
+		if exposure != "" && isSending && !st.guest.Spec().Protection.AllowUnencrypted {
+			raised[[2]string{alarmUnencrypted, subject}] = fmt.Sprintf("the replication of %s continues, but %s", view.VM, exposure)
+		}
 		if refusal := s.clearances.of(st.id).refusal; refusal != nil && st.isGated() && st.claim.IsHeld() && st.guest != nil && st.guest.ShouldRun() {
 			raised[[2]string{alarmUnconfirmed, subject}] = api.AsError(refusal).Message
 		}
 	}
 	for _, alarm := range s.Alarms.List() {
-		if (alarm.Kind == alarmLate || alarm.Kind == alarmUnconfirmed) && raised[[2]string{alarm.Kind, alarm.VM}] == "" {
+		isOurs := slices.Contains([]string{alarmLate, alarmUnconfirmed, alarmUnencrypted}, alarm.Kind)
+		if isOurs && raised[[2]string{alarm.Kind, alarm.VM}] == "" {
 			s.Alarms.RaiseOrClear(alarm.Kind, alarm.VM, false, "")
 		}
 	}

@@ -38,6 +38,9 @@ func (w *worker) followClaim(ctx context.Context) {
 		if st.progress != nil {
 			w.shareState(st, now)
 		}
+		if st.source != nil && st.progress != nil && !st.progress.ExpectsSource {
+			_ = w.claims.changeProgress(w.id, false, func(p *progress) { p.ExpectsSource = true }) // the next tick tries again
+		}
 		if time.Now().Before(retryAt) && st.claim.Compare(failed) == 0 || w.claims.responsibleNode(st) != w.Node || !w.Peers.IsTrusted() {
 			return false, nil
 		}

@@ -51,6 +51,7 @@ type workerState struct {
 	reason                    *api.Error
 	warnings                  []string // of the last takeover
 	handoverWarning           string
+	exposure                  string // see noteExposure
 	activity                  offsite.Activity
 	offeredMove, verifiedMove string // IDs of requests
 	question                  string

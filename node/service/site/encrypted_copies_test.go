@@ -1,10 +1,12 @@
 package site_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"vmctl/node/api"
 	"vmctl/node/cli/clitest"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
@@ -43,9 +45,11 @@ func TestBackupStaysOutOfUnencryptedPools(t *testing.T) {
 		encrypt(s.A)
 		createWithData(s, specs.ProtectNone)
 		backUp(s)
+		clitest.MustRun(s.A, "vmctl snapshot create db first")
 		clitest.MustRun(s.A, "vmctl vm rm db --force")
 		time.Sleep(time.Minute)
 
+		wantConsentAsked(s.B, "vmctl snapshot clone db first copy")
 		wantConsentAsked(s.B, "vmctl backup restore db")
 		encrypt(s.B)
 		time.Sleep(time.Minute)
@@ -132,5 +136,71 @@ func TestUnencryptedSecondSiteGetsPointsOnlyWhileItHasSome(t *testing.T) {
 		s.Start("b")
 		wantPoints(s, false)
 		wantOutput(t, clitest.Run(s.A, "vmctl dr status"), "--allow-unencrypted")
+	})
+}
+
+func TestUnencryptedSecondSiteWithPointsRaisesAnAlarm(t *testing.T) {
+	for name, remedy := range map[string]func(*agenttest.Site){
+		"consent":    func(s *agenttest.Site) { clitest.Follow(s.A, alarmText(s.A, "dr-unencrypted"), "--allow-unencrypted") },
+		"encryption": func(s *agenttest.Site) { encrypt(s.Second) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+				s.AddSecondSite()
+				createWithData(s, specs.ProtectNone)
+				clitest.MustRun(s.A, "vmctl dr enable db --rpo 1m")
+				wantPoints(s, true)
+				encrypt(s.Agents...)
+				time.Sleep(2 * time.Minute)
+				if alarms := s.A.ActiveAlarmKinds(); !slices.Contains(alarms, "db/dr-unencrypted") {
+					t.Fatalf("the alarms are %q", alarms)
+				}
+
+				remedy(s)
+				time.Sleep(2 * time.Minute)
+				if alarms := s.A.ActiveAlarmKinds(); slices.Contains(alarms, "db/dr-unencrypted") {
+					t.Errorf("the alarms are %q", alarms)
+				}
+			})
+		})
+	}
+}
+
+func TestEncryptedPointsStayOutOfUnencryptedPools(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		s.AddSecondSite()
+		hq, plain := s.Second, t.TempDir()
+		hq.SetUnencrypted(plain)
+		encrypt(s.A, s.B, hq)
+		createWithData(s, specs.ProtectNone)
+		clitest.MustRun(s.A, "vmctl dr enable db")
+		wantPoints(s, true)
+
+		clitest.MustRun(hq, "vmctl pool add plain dir:"+plain+" --force")
+		clitest.MustRun(hq, "vmctl dr accept "+agenttest.HomeSite+" --map-pool local=plain")
+		time.Sleep(2 * time.Minute)
+		wantOutput(t, clitest.Run(s.A, "vmctl dr status"), "not known to be encrypted")
+		wantConsentAsked(s.A, "vmctl dr move db --to hq")
+		wantConsentAsked(hq, "vmctl dr test db --force")
+		wantConsentAsked(hq, "vmctl dr promote db --confirm-site-off --force")
+
+		s.Inject(agenttest.PowerCut, "a")
+		s.Inject(agenttest.PowerCut, "b")
+		time.Sleep(time.Minute)
+		clitest.Run(hq, "vmctl dr promote db --confirm-site-off --allow-unencrypted") // these hosts have no qemu-img to finish it
+		status, err := hq.DR().Status(t.Context())
+		if err != nil || status.Guests[0].State != api.DRTakingOver {
+			t.Errorf("the guests are %+v: %v", status.Guests, err)
+		}
+	})
+}
+
+func TestPointsAreNotOnTheDriveOfLocal(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		s.AddSecondSite()
+		encryptLocal(s.A)
+		encryptLocal(s.Second)
+		createWithData(s, specs.ProtectNone)
+		wantConsentAsked(s.A, "vmctl dr enable db")
 	})
 }

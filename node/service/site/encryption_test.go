@@ -124,13 +124,46 @@ func TestOnlyCopyStaysOnItsEncryptedHost(t *testing.T) {
 	})
 }
 
-func TestEncryptedDriveOfLocalBesideAPlainSystem(t *testing.T) {
-	encryptLocal := func(host *agenttest.Agent) {
-		host.Must(os.MkdirAll(vm.GuestsDir(host.StateDir), 0o700))
-		host.SetEncrypted(vm.GuestsDir(host.StateDir))
-		settle()
-	}
+// encryptLocal gives the pool local an encrypted drive of its own.
+func encryptLocal(host *agenttest.Agent) {
+	host.Must(os.MkdirAll(vm.GuestsDir(host.StateDir), 0o700))
+	host.SetEncrypted(vm.GuestsDir(host.StateDir))
+	settle()
+}
 
+// exposeLocal gives the pool local an unencrypted drive of its own.
+func exposeLocal(host *agenttest.Agent) {
+	host.Must(os.MkdirAll(vm.GuestsDir(host.StateDir), 0o700))
+	host.SetUnencrypted(vm.GuestsDir(host.StateDir))
+	settle()
+}
+
+func TestBootFilesStayOnAnEncryptedDriveOfLocal(t *testing.T) {
+	for name, arrange := range map[string]func(*agenttest.Site){
+		"plain systems":     func(s *agenttest.Site) { encryptLocal(s.A) },
+		"encrypted systems": func(s *agenttest.Site) { exposeLocal(s.B); exposeLocal(s.Second); encrypt(s.A, s.B, s.Second) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+				s.AddSecondSite()
+				arrange(s)
+				createWithSecrets(s, specs.ProtectRestart)
+				clitest.MustRun(s.A, "vmctl vm set db --protection none")
+				clitest.MustRun(s.A, "vmctl snapshot create db first")
+				backUp(s)
+
+				wantConsentAsked(s.A, "vmctl migrate db --force")
+				wantConsentAsked(s.A, "vmctl vm clone db copy1 --node b")
+				wantConsentAsked(s.B, "vmctl snapshot clone db first copy2 --node b")
+				wantConsentAsked(s.B, "vmctl backup restore db --as copy3")
+				wantConsentAsked(s.A, "vmctl dr enable db")
+				wantOnDrive(s.B, false, "secret-kernel", "secret-initrd")
+			})
+		})
+	}
+}
+
+func TestEncryptedDriveOfLocalBesideAPlainSystem(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 		encryptLocal(s.A)
 		createWithData(s, specs.ProtectNone)
@@ -142,12 +175,6 @@ func TestEncryptedDriveOfLocalBesideAPlainSystem(t *testing.T) {
 }
 
 func TestFilesStayOffAPlainDriveOfLocal(t *testing.T) {
-	exposeLocal := func(host *agenttest.Agent) {
-		host.Must(os.MkdirAll(vm.GuestsDir(host.StateDir), 0o700))
-		host.SetUnencrypted(vm.GuestsDir(host.StateDir))
-		settle()
-	}
-
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 		exposeLocal(s.B)
 		encrypt(s.A, s.B)

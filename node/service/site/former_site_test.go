@@ -100,6 +100,28 @@ func TestRemovedHostKeepsNothingOfTheSite(t *testing.T) {
 	})
 }
 
+func TestRemovedHostKeepsAKeyThatNoOtherHostHas(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		shared, own := equip(s, newPager(t)), t.TempDir()
+		s.Inject(agenttest.PowerCut, "a")
+		settle()
+		clitest.MustRun(s.B, "vmctl backup target add usb dir:"+own)
+		s.Inject(agenttest.PowerCut, "b")
+		s.Start("a")
+		settle()
+		clitest.MustRun(s.A, "vmctl cluster remove b --confirm-off")
+
+		s.Start("b")
+		time.Sleep(time.Minute)
+		clitest.Run(s.B, "vmctl cluster leave") // unless it has left by itself
+		wantSettings(s.B, false)
+		clitest.MustRun(s.B, "vmctl backup target add usb dir:"+own)
+		if clitest.Run(s.B, "vmctl backup target add former dir:"+shared).ExitCode == 0 {
+			t.Error("the removed host has a backup key that the site still has")
+		}
+	})
+}
+
 func TestNextSiteLosesNoKeyThatAUserHasChosen(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 		dir, keyFile := t.TempDir(), filepath.Join(t.TempDir(), "key")
@@ -150,20 +172,65 @@ var waysToNextSite = map[string]func(*agenttest.Site, *agenttest.Agent){
 	},
 }
 
+// holdAtSecondSite moves the guest "db" to the second site, and stops it there.
+func holdAtSecondSite(s *agenttest.Site) (hq *agenttest.Agent) {
+	s.AddSecondSite()
+	s.A.MustRun(agenttest.Spec("db", specs.ProtectNone))
+	clitest.MustRun(s.A, "vmctl dr enable db")
+	time.Sleep(time.Minute)
+	clitest.MustRun(s.A, "vmctl dr move db --to hq")
+	time.Sleep(20 * time.Second)
+	s.Must(s.Second.Do("db", api.Kill))
+	return s.Second
+}
+
+func TestRemovedNamesakeOfASiteFreesNoGuest(t *testing.T) {
+	for way, meet := range map[string]func(hq, other *agenttest.Agent){
+		"it joins": func(hq, other *agenttest.Agent) {
+			clitest.MustRun(other, "vmctl cluster init next")
+			join(hq, other)
+		},
+		"it leaves and joins": func(hq, other *agenttest.Agent) {
+			clitest.MustRun(hq, "vmctl cluster init former")
+			clitest.MustRun(hq, "vmctl cluster leave")
+			clitest.MustRun(other, "vmctl cluster init next")
+			join(hq, other)
+		},
+		"the other joins": func(hq, other *agenttest.Agent) {
+			clitest.MustRun(hq, "vmctl cluster init next")
+			join(other, hq)
+		},
+	} {
+		t.Run(way, func(t *testing.T) {
+			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+				hq, other := holdAtSecondSite(s), s.AddHost("x")
+				clitest.MustRun(other, "vmctl dr accept "+agenttest.HomeSite)
+				clitest.MustRun(other, "vmctl dr site rm "+agenttest.HomeSite)
+				s.Inject(agenttest.PowerCut, "a")
+				s.Inject(agenttest.PowerCut, "b")
+
+				meet(hq, other)
+				hq.Restart()
+				time.Sleep(time.Minute)
+				wantOutput(t, clitest.Run(hq, "vmctl vm start db"), "has not confirmed")
+
+				clitest.MustRun(hq, "vmctl dr site rm "+agenttest.HomeSite)
+				time.Sleep(time.Minute)
+				clitest.Run(hq, "vmctl vm start db") // it may have started by itself
+				if state := hq.Show("db").State; state != "running" {
+					t.Errorf("the guest is %s", state)
+				}
+			})
+		})
+	}
+}
+
 func TestGuestFromAnotherSiteStillAsksInTheNextCluster(t *testing.T) {
 	for way, enter := range waysToNextSite {
 		t.Run(way, func(t *testing.T) {
 			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
-				s.AddSecondSite()
-				hq := s.Second
+				hq := holdAtSecondSite(s)
 				clitest.MustRun(hq, "vmctl cluster init former")
-				s.A.MustRun(agenttest.Spec("db", specs.ProtectNone))
-				clitest.MustRun(s.A, "vmctl dr enable db")
-				time.Sleep(time.Minute)
-				clitest.MustRun(s.A, "vmctl dr move db --to hq")
-				time.Sleep(20 * time.Second)
-				s.Must(hq.Do("db", api.Kill))
-
 				clitest.MustRun(hq, "vmctl cluster leave")
 				enter(s, hq)
 				hq.Restart()

@@ -35,7 +35,7 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	if err := snap.CheckDisksMatchSpec(); err != nil {
 		return work, err
 	}
-	if err := c.snapshots.checkStaysEncrypted(snap); err != nil {
+	if err := c.checkStaysEncrypted(ctx, snap); err != nil {
 		return work, snapshotError("clone "+vmName, err)
 	}
 	snap.Snapshot = Resized(snap.Snapshot, options.GuestSize)

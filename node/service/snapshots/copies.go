@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"vmctl/node/api"
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/snapshot"
@@ -170,7 +169,7 @@ func (s *Stores) checkStaysEncrypted(snap storedSnapshot) error {
 	if snap.isOn(s.Node) || hasPartIn(g) || spec.Protection.AllowUnencrypted || !slices.ContainsFunc(snap.nodes, s.Peers.WouldLoseEncryption) {
 		return nil
 	}
-	return api.Errorf(api.Unsafe, "%s", pool.UnencryptedText(spec.Name, pool.GuestFiles, "node "+s.Node))
+	return errUnencryptedSnapshot(snap, g, pool.GuestFiles, s.Node)
 }
 
 // needsCopy reports whether the guest's partner should have a copy of a local snapshot.

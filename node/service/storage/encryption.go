@@ -13,7 +13,7 @@ import (
 )
 
 // EncryptedDisks returns the names of the disks that this node has, as the owner or as a replica, on encrypted storage. They
-// may include pool.GuestFiles.
+// may include pool.GuestFiles and pool.BootFiles.
 func (s *Service) EncryptedDisks(ctx context.Context, g *guest.Guest) []string {
 	if !g.IsOwner() && !g.State().LocalState().HasDisks() {
 		return nil
@@ -66,9 +66,8 @@ func (s *Service) whyUnencryptedOn(node string, spec specs.Spec, disks []string,
 		}
 	}
 
-	keepsFiles := info.IsStateEncrypted && info.Pools.KeepsFilesEncrypted(s.pools.Statuses())
-	if slices.Contains(disks, pool.GuestFiles) && !keepsFiles {
-		return pool.UnencryptedText(spec.Name, pool.GuestFiles, "node "+node)
+	if exposed := pool.ExposedFiles(disks, info.EncryptedFiles()); exposed != "" {
+		return pool.UnencryptedText(spec.Name, exposed, "node "+node)
 	}
 	return ""
 }

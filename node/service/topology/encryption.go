@@ -58,7 +58,7 @@ func (s *Service) CheckReplicaEncryption(ctx context.Context, verb string, spec 
 	encrypted := s.storage.DisksInEncryptedPools(spec)
 	if g != nil {
 		encrypted = slices.DeleteFunc(encrypted, func(name string) bool {
-			return name == pool.GuestFiles || slices.ContainsFunc(g.Spec().Disks, func(d specs.Disk) bool { return d.Name == name })
+			return pool.IsFiles(name) || slices.ContainsFunc(g.Spec().Disks, func(d specs.Disk) bool { return d.Name == name })
 		})
 	}
 	if g != nil && !hasReplica {
