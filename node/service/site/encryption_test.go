@@ -146,8 +146,11 @@ func TestBootFilesStayOnAnEncryptedDriveOfLocal(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 				s.AddSecondSite()
+				createWithSecrets(s, specs.ProtectNone)
+				clitest.MustRun(s.A, "vmctl snapshot create db earlier") // or a plain system would get none
 				arrange(s)
-				createWithSecrets(s, specs.ProtectRestart)
+				clitest.MustRun(s.A, "vmctl vm set db --protection restart --force")
+				time.Sleep(time.Minute)
 				clitest.MustRun(s.A, "vmctl vm set db --protection none")
 				clitest.MustRun(s.A, "vmctl snapshot create db first")
 				backUp(s)
@@ -182,7 +185,8 @@ func TestFilesStayOffAPlainDriveOfLocal(t *testing.T) {
 		wantConsentAsked(s.A, "vmctl migrate diskless --force")
 
 		exposeLocal(s.A)
-		clitest.MustRun(s.A, "vmctl migrate diskless --to b")
+		s.A.MustCreate(agenttest.Spec("later", specs.ProtectNone)) // the site remembers that the first one was encrypted
+		clitest.MustRun(s.A, "vmctl migrate later --to b")
 	})
 }
 
