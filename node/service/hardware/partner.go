@@ -46,7 +46,8 @@ func (s *Service) WithPartner(host vm.Host, uuid string) vm.Host {
 // guest's CPU model is chosen from the features of all hosts.
 func (s *Service) AwaitCPUFeatures(ctx context.Context, node string) {
 	for requested := false; s.Peers.IsReachable(node) && ctx.Err() == nil; requested = true {
-		if s.Peers.Info(node).QEMU.TCG.FeaturesKnown() {
+		qemu := s.Peers.Info(node).QEMU
+		if qemu.TCG.FeaturesKnown() || len(qemu.Machines) > 0 { // with machine types alone, the probe of the CPU has failed
 			return
 		}
 		if requested {
