@@ -71,6 +71,8 @@ type ImportOptions struct {
 	NoMemory bool   `json:"no_memory"`
 	Force    bool   `json:"force"` // skip the checks of disk space and failover capacity
 	DryRun   bool   `json:"dry_run"`
+	// AllowUnencrypted lets the guest's data go from encrypted to unencrypted storage.
+	AllowUnencrypted bool `json:"allow_unencrypted,omitempty"`
 
 	// Bridge is the bridge for the NICs of a guest from another hypervisor. If Bridge is empty,
 	// each NIC uses the bridge with the name of its source network, or else a guest-only network.
@@ -98,7 +100,7 @@ func (b *Backend) exportGuest(r request, options ExportOptions, onProgress func(
 }
 
 func (b *Backend) importGuest(r request, options ImportOptions, onProgress func(ImportExportProgress)) (ImportExportProgress, error) {
-	path, err := b.imagePath(r, options.Path, false)
+	path, err := b.imagePath(r, options.Path, options.AllowUnencrypted)
 	if err == nil {
 		options.Path = path
 	} else if AsError(err).Code != NotFound { // the import reports a missing file

@@ -124,6 +124,8 @@ type CloneOptions struct {
 	IP      []string `json:"ip,omitempty"`
 	Gateway string   `json:"gateway,omitempty"`
 	DNS     []string `json:"dns,omitempty"`
+	// AllowUnencrypted lets the clone's data go from encrypted to unencrypted storage, and becomes its setting.
+	AllowUnencrypted bool `json:"allow_unencrypted,omitempty"`
 	GuestSize
 }
 

@@ -81,7 +81,7 @@ var flagGroups = map[string][]helpGroup{
 		{"Overrides", "discard-current full accept-loss allow-unencrypted force"},
 	},
 	"import": {
-		{"General", "name start dry-run force"},
+		{"General", "name start dry-run allow-unencrypted force"},
 		{"Source", "guest checksum no-memory disk disk-dir"},
 		{"Conversion", "bridge map cpus memory"},
 	},

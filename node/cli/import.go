@@ -40,6 +40,7 @@ func importCommand() *cli.Command {
 			&cli.StringFlag{Name: "disk-dir", Usage: "also allow the guest's definition to refer to disks in `DIR`, outside its own directory"},
 			&cli.StringSliceFlag{Name: "disk", Usage: "copy only this `DEVICE` of a running machine, such as /dev/sda; can be repeated"},
 			forceFlag("skip the failover capacity and free space checks"),
+			unencryptedRestoreFlag(),
 			&cli.BoolFlag{Name: "dry-run", Usage: "show what the file contains and whether it can be imported, without importing it", DisableDefaultText: true},
 		},
 		Action: importGuest,
@@ -74,6 +75,7 @@ func importGuest(c *cli.Context) error {
 	options := api.ImportOptions{
 		Path: path, Name: c.String("name"), Start: c.Bool("start"), NoMemory: c.Bool("no-memory"), Force: c.Bool("force"), DryRun: c.Bool("dry-run"),
 		Guest: c.String("guest"), Bridge: c.String("bridge"), DiskDir: absPath(c.String("disk-dir")), Devices: c.StringSlice("disk"), CPUs: c.Int("cpus"),
+		AllowUnencrypted: c.Bool("allow-unencrypted"),
 	}
 	if _, err := os.Stat(path); err != nil && api.IsImageName(c.Args().First()) {
 		path = c.Args().First() // the result names the image

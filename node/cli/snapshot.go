@@ -69,6 +69,7 @@ func snapshotCloneCommand() *cli.Command {
 			&cli.BoolFlag{Name: "memory", Usage: "resume from the snapshot's memory, with the addresses that the original guest had", DisableDefaultText: true},
 			&cli.BoolFlag{Name: "start", Usage: "start the new guest", DisableDefaultText: true},
 			forceFlag("skip the failover capacity and free space checks"),
+			unencryptedRestoreFlag(),
 		},
 		Action: snapshotClone,
 	}
@@ -79,7 +80,9 @@ func snapshotClone(c *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	options := api.CloneOptions{Name: args[2], Memory: c.Bool("memory"), Start: c.Bool("start"), Force: c.Bool("force")}
+	options := api.CloneOptions{
+		Name: args[2], Memory: c.Bool("memory"), Start: c.Bool("start"), Force: c.Bool("force"), AllowUnencrypted: c.Bool("allow-unencrypted"),
+	}
 	work, err := cloneOnSelectedNode(c, options, func(o api.CloneOptions, show func(api.SnapshotProgress) error) (api.SnapshotProgress, error) {
 		return agentClient(c).CloneSnapshot(c.Context, args[0], args[1], o, show)
 	})

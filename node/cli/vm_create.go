@@ -213,6 +213,7 @@ func vmCloneCommand() *cli.Command {
 			&cli.StringSliceFlag{Name: "dns", Usage: "DNS server `ADDRESS`; can be repeated", DefaultText: "those of the original"},
 			&cli.BoolFlag{Name: "start", Usage: "start the clone", DisableDefaultText: true},
 			forceFlag("skip the failover capacity, free space and address checks"),
+			unencryptedRestoreFlag(),
 		},
 		Action: func(c *cli.Context) error {
 			args, err := exactArgs(c, "VM", "NEW")
@@ -221,7 +222,7 @@ func vmCloneCommand() *cli.Command {
 			}
 			options := api.CloneOptions{
 				Name: args[1], IP: c.StringSlice("ip"), Gateway: c.String("gateway"), DNS: c.StringSlice("dns"),
-				Start: c.Bool("start"), Force: c.Bool("force"),
+				Start: c.Bool("start"), Force: c.Bool("force"), AllowUnencrypted: c.Bool("allow-unencrypted"),
 			}
 			work, err := cloneOnSelectedNode(c, options, func(o api.CloneOptions, show func(api.SnapshotProgress) error) (api.SnapshotProgress, error) {
 				return agentClient(c).CloneVM(c.Context, args[0], o, show)

@@ -48,6 +48,18 @@ func (list Statuses) EncryptedFiles(isStateEncrypted bool) (names []string) {
 	return names
 }
 
+// IsHostEncrypted reports whether the state directory and specs.LocalPool are both known to be encrypted. Otherwise an encrypted pool
+// does not protect a guest, because its snapshots, diverged blocks and scratch files are there.
+func (m *Manager) IsHostEncrypted() bool {
+	return m.IsStateEncrypted() && m.IsPoolEncrypted(specs.LocalPool)
+}
+
+// PlainHostText says why a node for which IsHostEncrypted is false does not protect a guest on encrypted storage.
+func PlainHostText(node string) string {
+	return fmt.Sprintf("snapshots and other copies of its data go to the state directory and pool %s of node %s, which are not both known to be encrypted",
+		specs.LocalPool, node)
+}
+
 // ExposedFiles returns GuestFiles or BootFiles if that is among a guest's encrypted disks, and not among a host's EncryptedFiles.
 // Otherwise it returns "".
 func ExposedFiles(encrypted, ofHost []string) string {

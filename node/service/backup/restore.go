@@ -212,7 +212,7 @@ func (rs *Restorer) restore(ctx context.Context, found storedBackup, o api.Backu
 	g := rs.Guests.Get(found.VM)
 	switch {
 	case o.As != "":
-		clone := api.CloneOptions{Name: o.As, Start: o.Start, Force: o.Force, GuestSize: o.GuestSize}
+		clone := api.CloneOptions{Name: o.As, Start: o.Start, Force: o.Force, GuestSize: o.GuestSize, AllowUnencrypted: o.AllowUnencrypted}
 		work.SnapshotProgress, err = rs.cloner.CloneSnapshot(ctx, found.VM, snap.ID, clone, snapshotProgress)
 		return work, err
 	case g == nil:

@@ -120,7 +120,7 @@ func (gate SpecGate) Admit(ctx context.Context, p Proposal) (warnings []string, 
 		return nil, err
 	}
 
-	unprotected, err := gate.topology.CheckReplicaEncryption(ctx, p.Verb, spec, p.Guest, p.IsStored)
+	unprotected, err := gate.topology.CheckEncryption(ctx, p.Verb, spec, p.Guest, p.IsStored)
 	if err != nil {
 		return nil, err
 	}

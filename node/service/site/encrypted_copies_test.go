@@ -82,6 +82,7 @@ func TestSnapshotIsNotClonedToAnUnencryptedHost(t *testing.T) {
 
 		wantConsentAsked(s.B, "vmctl snapshot clone db first copy")
 		wantOnDrive(s.B, false, secrets...)
+		clitest.MustRun(s.B, "vmctl snapshot clone db first copy --allow-unencrypted")
 	})
 }
 
@@ -198,9 +199,9 @@ func TestEncryptedPointsStayOutOfUnencryptedPools(t *testing.T) {
 func TestPointsAreNotOnTheDriveOfLocal(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
 		s.AddSecondSite()
+		createWithData(s, specs.ProtectNone)
 		encryptLocal(s.A)
 		encryptLocal(s.Second)
-		createWithData(s, specs.ProtectNone)
 		wantConsentAsked(s.A, "vmctl dr enable db")
 	})
 }

@@ -15,6 +15,9 @@ import (
 // alarmUnencrypted is active while a guest that is on encrypted storage here has a replica that is not.
 const alarmUnencrypted = "replica-unencrypted"
 
+// alarmPlainHost is active while a disk or replica is on encrypted storage here, and pool.Manager.IsHostEncrypted is false.
+const alarmPlainHost = "state-unencrypted"
+
 // publishEncryptedDisks lists a disk for as long as this host has a part in its guest. A drive that has failed, or that an
 // unencrypted one has replaced, must not end the guest's claim to encryption.
 func (s *Service) publishEncryptedDisks(ctx context.Context) error {
@@ -28,7 +31,7 @@ func (s *Service) publishEncryptedDisks(ctx context.Context) error {
 	}
 
 	next := records.EncryptedDisks{Node: s.Node, ByGuest: map[string][]string{}}
-	var exposed []string
+	var exposed, withEncryptedDisks []string
 	for _, g := range s.Guests.List() {
 		now := g.State()
 		if g.Spec().Protection.AllowUnencrypted || !hasPartIn(g) {
@@ -39,6 +42,9 @@ func (s *Service) publishEncryptedDisks(ctx context.Context) error {
 		disks := slices.Compact(slices.Sorted(slices.Values(slices.Concat(present, previous.ByGuest[g.ID]))))
 		if len(disks) > 0 {
 			next.ByGuest[g.ID] = disks
+		}
+		if slices.ContainsFunc(present, func(name string) bool { return !pool.IsFiles(name) }) {
+			withEncryptedDisks = append(withEncryptedDisks, g.Name())
 		}
 		if s.hasUnencryptedReplica(g, present) {
 			exposed = append(exposed, fmt.Sprintf("%s on node %s", g.Name(), now.Partner()))
@@ -51,6 +57,10 @@ func (s *Service) publishEncryptedDisks(ctx context.Context) error {
 	slices.Sort(exposed)
 	s.Alarms.RaiseOrClear(alarmUnencrypted, "", len(exposed) > 0, "these guests are on encrypted storage, but their replicas are not known to be: "+
 		strings.Join(exposed, ", ")+". Encrypt that storage, or accept it with `vmctl vm set NAME --allow-unencrypted`")
+	isPlain := len(withEncryptedDisks) > 0 && !s.Guests.Pools().IsHostEncrypted()
+	s.Alarms.RaiseOrClear(alarmPlainHost, "", isPlain, fmt.Sprintf("each of these guests is on encrypted storage, but %s: %s. "+
+		"Encrypt them, or accept it with `vmctl vm set NAME --allow-unencrypted`", pool.PlainHostText(s.Node), strings.Join(withEncryptedDisks, ", ")))
+
 	if maps.EqualFunc(next.ByGuest, previous.ByGuest, slices.Equal) {
 		return nil
 	}

@@ -168,8 +168,8 @@ func TestBootFilesStayOnAnEncryptedDriveOfLocal(t *testing.T) {
 
 func TestEncryptedDriveOfLocalBesideAPlainSystem(t *testing.T) {
 	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
-		encryptLocal(s.A)
 		createWithData(s, specs.ProtectNone)
+		encryptLocal(s.A)
 		wantConsentAsked(s.A, "vmctl migrate db --force")
 
 		encryptLocal(s.B)

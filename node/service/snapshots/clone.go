@@ -35,8 +35,14 @@ func (c *Cloner) CloneSnapshot(ctx context.Context, vmName, snapshotName string,
 	if err := snap.CheckDisksMatchSpec(); err != nil {
 		return work, err
 	}
-	if err := c.checkStaysEncrypted(ctx, snap); err != nil {
-		return work, snapshotError("clone "+vmName, err)
+	if !options.AllowUnencrypted {
+		if err := c.snapshots.checkStaysEncrypted(snap); err != nil {
+			return work, snapshotError("clone "+vmName, api.AsError(err).WithHint("For this clone alone, add --allow-unencrypted."))
+		}
+	}
+	snap.Snapshot, err = c.checkStaysEncrypted(ctx, snap.Snapshot, options)
+	if err != nil {
+		return work, err
 	}
 	snap.Snapshot = Resized(snap.Snapshot, options.GuestSize)
 	if options.Memory && !snap.Memory {

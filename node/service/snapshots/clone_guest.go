@@ -81,7 +81,10 @@ func (c *Cloner) cloneGuest(ctx context.Context, op *guest.Creation, g *guest.Gu
 func (c *Cloner) createFromCapture(ctx context.Context, from *Capture, options api.CloneOptions, work *api.SnapshotProgress,
 	progress func(api.SnapshotProgress),
 ) (api.VM, error) {
-	original := Resized(snapshot.Snapshot{Record: from.Record}, options.GuestSize)
+	original, err := c.checkStaysEncrypted(ctx, Resized(snapshot.Snapshot{Record: from.Record}, options.GuestSize), options)
+	if err != nil {
+		return api.VM{}, err
+	}
 	spec, warnings, err := withCloneNetwork(cloneHardware(original, options.Name), original.Spec, options)
 	if err != nil {
 		return api.VM{}, err

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"vmctl/node/api"
 	"vmctl/node/pool"
 	"vmctl/node/records"
 	"vmctl/snapshot"
@@ -169,7 +170,7 @@ func (s *Stores) checkStaysEncrypted(snap storedSnapshot) error {
 	if snap.isOn(s.Node) || hasPartIn(g) || spec.Protection.AllowUnencrypted || !slices.ContainsFunc(snap.nodes, s.Peers.WouldLoseEncryption) {
 		return nil
 	}
-	return errUnencryptedSnapshot(snap, g, pool.GuestFiles, s.Node)
+	return api.Errorf(api.Unsafe, "%s", pool.UnencryptedText(spec.Name, pool.GuestFiles, "node "+s.Node))
 }
 
 // needsCopy reports whether the guest's partner should have a copy of a local snapshot.

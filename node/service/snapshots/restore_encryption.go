@@ -8,6 +8,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/pool"
 	"vmctl/node/records"
+	"vmctl/snapshot"
 	"vmctl/vm/disk"
 	"vmctl/vm/specs"
 )
@@ -17,61 +18,45 @@ func (r *Restorer) CheckEncryption(ctx context.Context, verb string, a Arrival) 
 	return r.fitChecker().CheckEncryption(ctx, verb, a)
 }
 
-// CheckEncryption refuses to write a backup or a recovery point to unencrypted storage of this host if its guest was on encrypted
-// storage then, or is now. Call it before the download. Unlike Check, it cannot be forced.
-func (f *FitChecker) CheckEncryption(ctx context.Context, verb string, a Arrival) error {
-	name, err := f.firstExposed(ctx, a)
-	if err != nil || name == "" {
-		return err
-	}
-	return api.Errorf(api.Unsafe, "%s %s: %s", verb, a.Spec.Name, pool.ExposureText(name, "node "+f.Node)).
-		WithHint("Do that on encrypted storage, or accept it with --allow-unencrypted.")
+// CheckEncryption is FitChecker.CheckEncryption for a clone or an import.
+func (c *Cloner) CheckEncryption(ctx context.Context, verb string, a Arrival) error {
+	return NewFitChecker(c.Base, c.Guests.Pools(), nil, c.capacity).CheckEncryption(ctx, verb, a)
 }
 
-// firstExposed returns the name of a disk, or of the guest's other files, that must not arrive on this host. It returns "" if all may.
-func (f *FitChecker) firstExposed(ctx context.Context, a Arrival) (string, error) {
+// CheckEncryption refuses to write a copy of a guest to unencrypted storage of this host if the guest was on encrypted storage
+// then, or is now. Call it before the download. Unlike Check, it cannot be forced.
+func (f *FitChecker) CheckEncryption(ctx context.Context, verb string, a Arrival) error {
 	g := f.Guests.Get(a.VM)
 	isAllowed := a.Spec.Protection.AllowUnencrypted
 	if g != nil {
 		isAllowed = g.Spec().Protection.AllowUnencrypted || (isAllowed && a.Replaces != nil)
 	}
-	if isAllowed || (a.IsClone && hasPartIn(g)) { // this host already stores the original's disks or replica
-		return "", nil
+	if isAllowed {
+		return nil
 	}
 
 	now, err := records.DisksEncryptedOn(f.DB, a.VM, func(node string) bool { return g != nil && node == g.OwnerName() })
 	for _, name := range slices.Concat(a.Encrypted, now) {
+		why := ""
 		if f.wouldExpose(ctx, a, g, name) {
-			return name, nil
+			why = pool.ExposureText(name, "node "+f.Node)
+		} else if !pool.IsFiles(name) && !hasPartIn(g) && !f.pools.IsHostEncrypted() {
+			why = "it comes from encrypted storage, but " + pool.PlainHostText(f.Node)
+		}
+		if why != "" {
+			return api.Errorf(api.Unsafe, "%s %s: %s", verb, a.Spec.Name, why).WithHint("Do that on encrypted storage, or accept it with --allow-unencrypted.")
 		}
 	}
-	return "", err
+	return err
 }
 
-// checkStaysEncrypted refuses to clone another host's snapshot to unencrypted storage of this one.
-func (c *Cloner) checkStaysEncrypted(ctx context.Context, snap storedSnapshot) error {
-	if snap.isOn(c.Node) {
-		return nil
+// checkStaysEncrypted refuses to clone a snapshot, or a guest, to unencrypted storage of this host. A consent holds for the clone too.
+func (c *Cloner) checkStaysEncrypted(ctx context.Context, snap snapshot.Snapshot, options api.CloneOptions) (snapshot.Snapshot, error) {
+	if options.AllowUnencrypted {
+		snap.Spec.Protection.AllowUnencrypted = true
+		return snap, nil
 	}
-	if err := c.snapshots.checkStaysEncrypted(snap); err != nil {
-		return err
-	}
-
-	fit := NewFitChecker(c.Base, c.Guests.Pools(), nil, c.capacity)
-	name, err := fit.firstExposed(ctx, Arrival{Snapshot: snap.Snapshot, IsClone: true})
-	if err != nil || name == "" {
-		return err
-	}
-	return errUnencryptedSnapshot(snap, c.Guests.Get(snap.VM), name, c.Node)
-}
-
-// errUnencryptedSnapshot refuses a copy of a snapshot's disk, or of its other files. g is nil if the guest has been removed.
-func errUnencryptedSnapshot(snap storedSnapshot, g *guest.Guest, name, node string) error {
-	if g != nil && !g.IsRemoved() {
-		return api.Errorf(api.Unsafe, "%s", pool.UnencryptedText(g.Name(), name, "node "+node))
-	}
-	return api.Errorf(api.Unsafe, "%s", pool.ExposureText(name, "node "+node)).
-		WithHint("Clone it on node %s. With --allow-unencrypted in `vmctl vm set`, the clone can then migrate.", snap.nodes[0])
+	return snap, c.CheckEncryption(ctx, "clone", Arrival{Snapshot: snap, IsClone: true})
 }
 
 // hasPartIn reports whether this host already stores a guest, which may be nil.
@@ -98,11 +83,11 @@ func (f *FitChecker) wouldExpose(ctx context.Context, a Arrival, g *guest.Guest,
 	}
 
 	isPoolPlain := !f.pools.IsPoolEncrypted(f.poolOf(a, disks[at]))
-	if g != nil && !a.IsClone {
+	if g != nil && (!a.IsClone || hasPartIn(g)) {
 		present := g.Spec().Disks
 		if i := slices.IndexFunc(present, hasName); i >= 0 {
 			path := g.DiskFile(present[i]).Path
-			if a.Replaces != nil { // the former disk is deleted, and the new one may be in another pool
+			if a.Replaces != nil || a.IsClone { // the new disk may be in another pool than the present one
 				return isPoolPlain && f.pools.IsEncrypted(ctx, path)
 			}
 			return !f.pools.IsEncrypted(ctx, path) && disk.IsMissing(path)

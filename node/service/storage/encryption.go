@@ -79,3 +79,32 @@ func (s *Service) CheckStaysEncrypted(ctx context.Context, g *guest.Guest, diskN
 	}
 	return api.Errorf(api.Unsafe, "move a disk of %s: %s", g.Name(), pool.UnencryptedText(g.Name(), diskName, filepath.Dir(to)+" on node "+s.Node))
 }
+
+// CheckHostEncrypts refuses a new disk on encrypted storage if this host would keep copies of it on other storage. old is
+// empty for a new guest.
+func (s *Service) CheckHostEncrypts(ctx context.Context, verb string, spec, old specs.Spec) error {
+	if spec.Protection.AllowUnencrypted || s.pools.IsHostEncrypted() {
+		return nil
+	}
+
+	for _, d := range spec.LocalDisks() {
+		if slices.ContainsFunc(old.Disks, func(present specs.Disk) bool { return present.Name == d.Name }) {
+			continue
+		}
+		isEncrypted := s.pools.IsPoolEncrypted(s.PoolOfNewDisk(d))
+		if d.Path != "" {
+			isEncrypted = s.pools.IsEncrypted(ctx, d.Path)
+		}
+		if !isEncrypted {
+			continue
+		}
+
+		consent := "--allow-unencrypted"
+		if old.Name != "" {
+			consent = "`vmctl vm set " + old.Name + " --allow-unencrypted`"
+		}
+		return api.Errorf(api.Unsafe, "%s %s: disk %s would be on encrypted storage, but %s", verb, spec.Name, d.Name, pool.PlainHostText(s.Node)).
+			WithHint("Encrypt them, or accept that with %s.", consent)
+	}
+	return nil
+}

@@ -117,7 +117,7 @@ func (l *ImageLibrary) CopyImage(ctx context.Context, image api.Image, guestName
 	if l.Peers.WouldLoseEncryption(image.Node) && !allowUnencrypted && !user.Protection.AllowUnencrypted {
 		return "", api.Errorf(api.Unsafe, "copy the image %s: node %s has it on encrypted storage, and node %s is not known to be encrypted",
 			image.Name, image.Node, l.Node).
-			WithHint("Use it on node %s, or upload it to node %s. For a guest's disk or CD, `vmctl vm create` and `vmctl vm set` have --allow-unencrypted.",
+			WithHint("Use it on node %s, upload it to node %s, or give its guest --allow-unencrypted with `vmctl vm create`, `vmctl vm set` or `vmctl import`.",
 				image.Node, l.Node)
 	}
 

@@ -45,9 +45,24 @@ func (t *grown) barredByEncryption(r placementRequest, hosts []placement.Host) (
 	return barred, nil
 }
 
-// CheckReplicaEncryption judges a spec whose partner would refuse to copy a disk. It refuses a disk that would cost a guest its
-// replica, and otherwise warns that the guest gets none. g is nil for a new guest.
-func (s *Service) CheckReplicaEncryption(ctx context.Context, verb string, spec specs.Spec, g *guest.Guest, isStored bool) (warnings []string, _ error) {
+// CheckEncryption judges whether a spec's disks stay on encrypted storage, on this node and on the partner. g is nil for a new guest.
+// A stored spec has passed the check of its restore or clone.
+func (s *Service) CheckEncryption(ctx context.Context, verb string, spec specs.Spec, g *guest.Guest, isStored bool) (warnings []string, _ error) {
+	var old specs.Spec
+	if g != nil {
+		old = g.Spec()
+	}
+	if !isStored {
+		if err := s.storage.CheckHostEncrypts(ctx, verb, spec, old); err != nil {
+			return nil, err
+		}
+	}
+	return s.checkReplicaEncryption(ctx, verb, spec, g, isStored)
+}
+
+// checkReplicaEncryption judges a spec whose partner would refuse to copy a disk. It refuses a disk that would cost a guest its
+// replica, and otherwise warns that the guest gets none.
+func (s *Service) checkReplicaEncryption(ctx context.Context, verb string, spec specs.Spec, g *guest.Guest, isStored bool) (warnings []string, _ error) {
 	partner := s.Peers.PartnerOf(spec.UUID)
 	info, isKnown := s.Peers.KnownInfo(partner)
 	if !isKnown || spec.Protection.Level == specs.ProtectNone {

@@ -85,6 +85,11 @@ func (im *Importer) importFromPath(ctx context.Context, op *guest.Creation, o ap
 	if err := im.cloner.CheckHostLabels(work.VM, snap.Spec, o.Force); err != nil {
 		return work, err
 	}
+	if !o.AllowUnencrypted {
+		if err := im.cloner.CheckEncryption(ctx, "import", snapshots.Arrival{Snapshot: snap, IsClone: o.Name != ""}); err != nil {
+			return work, err
+		}
+	}
 	if o.Start && o.Name == "" && snap.Spec.Template {
 		return work, api.Errorf(api.Conflict, "import %s: it is a template, which cannot be started", work.VM).
 			WithHint("Omit --start, or import a new guest with --name NAME.")
@@ -125,7 +130,7 @@ func (im *Importer) importFromPath(ctx context.Context, op *guest.Creation, o ap
 	name := work.VM
 	snapshotProgress := func(s api.SnapshotProgress) { work.SnapshotProgress = s; progress(work) }
 	if o.Name != "" {
-		clone := api.CloneOptions{Name: o.Name, Start: o.Start, Force: o.Force}
+		clone := api.CloneOptions{Name: o.Name, Start: o.Start, Force: o.Force, AllowUnencrypted: o.AllowUnencrypted}
 		work.SnapshotProgress, err = im.cloner.CloneSnapshot(ctx, snap.VM, snap.ID, clone, snapshotProgress)
 	} else {
 		op.HoldsAutostart = !o.Start

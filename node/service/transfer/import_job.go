@@ -43,7 +43,9 @@ type importJob struct {
 // createGuest creates the guest and starts it if requested. fill writes the contents of its disks.
 func (c *importJob) createGuest(ctx context.Context, fill func(context.Context, vm.Layout) error) (api.ImportExportProgress, error) {
 	o := c.options
-	v, err := c.creator.CreateWithDefaults(ctx, c.spec(), o.Force, c.thenWriteBoard(fill))
+	spec := c.spec()
+	spec.Protection.AllowUnencrypted = o.AllowUnencrypted
+	v, err := c.creator.CreateWithDefaults(ctx, spec, o.Force, c.thenWriteBoard(fill))
 	if err != nil {
 		return c.work, c.apiError(ctx, err)
 	}

@@ -1,0 +1,114 @@
+package site_test
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"vmctl/node/cli/clitest"
+	"vmctl/node/service/agenttest"
+	"vmctl/vm/specs"
+)
+
+// partialEncryptions give a host an encrypted default pool, and leave a place plain that gets copies of its disks.
+var partialEncryptions = map[string]func(*agenttest.Agent){
+	"plain system": encryptLocal,
+	"plain local": func(host *agenttest.Agent) {
+		exposeLocal(host)
+		encrypt(host)
+		clitest.MustRun(host, "vmctl pool add vault dir:"+host.T.TempDir()+" --default --force")
+	},
+}
+
+func wantPlainHostAlarm(host *agenttest.Agent, want bool) {
+	host.T.Helper()
+	time.Sleep(time.Minute)
+	if alarms := host.ActiveAlarmKinds(); slices.Contains(alarms, "state-unencrypted") != want {
+		host.T.Errorf("%s has the alarms %q", host.Node, alarms)
+	}
+}
+
+func rawImage(t *testing.T, dir string) string {
+	path := filepath.Join(dir, "image.raw")
+	if err := os.WriteFile(path, guestData, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestEncryptedDiskNeedsAnEncryptedHost(t *testing.T) {
+	for name, encryptPartly := range partialEncryptions {
+		t.Run(name, func(t *testing.T) {
+			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+				encryptPartly(s.A)
+				const create = "vmctl vm create db --memory 64M --protection none --force --disk 1M,format=raw"
+				wantConsentAsked(s.A, create)
+				clitest.MustRun(s.A, create+" --allow-unencrypted")
+
+				s.A.MustCreate(agenttest.Spec("web", specs.ProtectNone))
+				const add = "vmctl vm disk add web 1M,format=raw --force"
+				clitest.Follow(s.A, clitest.Run(s.A, add).Output(), "--allow-unencrypted")
+				clitest.MustRun(s.A, add)
+				wantPlainHostAlarm(s.A, false)
+			})
+		})
+	}
+}
+
+func TestCopiesNeedAnEncryptedHost(t *testing.T) {
+	for name, encryptPartly := range partialEncryptions {
+		t.Run(name, func(t *testing.T) {
+			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+				createWithData(s, specs.ProtectNone)
+				encryptLocal(s.A)
+				backUp(s)
+				exported := filepath.Join(t.TempDir(), "db.vmctl")
+				clitest.MustRun(s.A, "vmctl export db "+exported)
+				clitest.MustRun(s.A, "vmctl vm rm db --force")
+				encryptPartly(s.B)
+				time.Sleep(time.Minute)
+
+				for _, command := range []string{"backup restore db", "backup restore db --as copy", "backup test db", "import " + exported} {
+					wantConsentAsked(s.B, "vmctl "+command+" --force")
+				}
+				clitest.MustRun(s.B, "vmctl import "+exported+" --name copy --allow-unencrypted")
+			})
+		})
+	}
+}
+
+func TestExistingGuestOnAPlainSystemRaisesAnAlarm(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		createWithData(s, specs.ProtectRestart)
+		encryptLocal(s.A)
+		encryptLocal(s.B)
+		wantPlainHostAlarm(s.A, true)
+		wantPlainHostAlarm(s.B, true)
+		backUp(s) // its backups continue
+
+		encrypt(s.B)
+		wantPlainHostAlarm(s.B, false)
+		clitest.MustRun(s.A, "vmctl vm set db --allow-unencrypted")
+		wantPlainHostAlarm(s.A, false)
+	})
+}
+
+func TestCloneOfAUsersEncryptedFileStaysOutOfAPlainPool(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		plain := t.TempDir()
+		s.A.SetUnencrypted(plain)
+		encrypt(s.A)
+		clitest.MustRun(s.A, "vmctl pool add plain dir:"+plain+" --default --force")
+		spec := agenttest.Spec("db", specs.ProtectNone)
+		spec.Disks = []specs.Disk{{Name: "root", Path: rawImage(t, t.TempDir()), Format: specs.FormatRaw}}
+		s.A.MustCreate(spec)
+		clitest.MustRun(s.A, "vmctl snapshot create db first")
+
+		for _, command := range []string{"vmctl vm clone db one", "vmctl snapshot clone db first two"} {
+			wantConsentAsked(s.A, command)
+			clitest.MustRun(s.A, command+" --allow-unencrypted")
+		}
+	})
+}
