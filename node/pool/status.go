@@ -75,6 +75,13 @@ func (m *Manager) Statuses() Statuses {
 	return m.statuses
 }
 
+// RefreshOnce is Refresh if that has not happened yet, as just after the agent's start.
+func (m *Manager) RefreshOnce(ctx context.Context) {
+	if m.Statuses() == nil {
+		m.Refresh(ctx)
+	}
+}
+
 // Refresh checks all pools concurrently and returns their statuses.
 func (m *Manager) Refresh(ctx context.Context) Statuses {
 	if m == nil {

@@ -129,7 +129,7 @@ func TestSiteBootsWithAllPoolsLocked(t *testing.T) {
 			s.mustVmctl(h, "pool", "add", "big", "dir:"+s.Dir+"/pool-"+h.Name, "--default")
 		}
 		image := s.writeFile("image.raw", strings.Repeat("\x00\xff\x01\x02", 1<<18))
-		s.startSmallGuest(s.A, "db", "--disk", "image="+image+",format=raw", "--protection", "restart")
+		s.startSmallGuest(s.A, "db", "--disk", "image="+image+",format=raw", "--protection", "restart", "--allow-unencrypted")
 		s.awaitProtected(s.A, "db")
 		for _, order := range [][]*lab.Host{{s.A, s.B}, {s.B, s.A}} {
 			s.must(errors.Join(s.A.PowerCut(ctx), s.B.PowerCut(ctx)))

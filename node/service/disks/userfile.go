@@ -157,6 +157,9 @@ func (m *Mover) planReturn(ctx context.Context, g *guest.Guest, i int,
 		status.State, status.Progress, status.Warnings = api.DiskMoved, 1, []string{"the disk is there already"}
 		return status, relocation, nil
 	}
+	if err := m.storage.CheckStaysEncrypted(ctx, g, diskSpec.Name, status.From, status.To); err != nil {
+		return status, relocation, err
+	}
 	if err := m.checkReplaceable(g, diskSpec.Path); err != nil {
 		return status, relocation, refuse(api.Conflict, err)
 	}

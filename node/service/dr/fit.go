@@ -131,7 +131,7 @@ func (w *worker) prepareMove(ctx context.Context, c candidate, request offsite.M
 		return err
 	}
 	if err := w.service.checkPointsStayEncrypted(ctx, "take over", chosen, []candidate{c}); err != nil {
-		return api.AsError(err).WithHint("Map its pools to encrypted ones, or accept it with `vmctl vm set %s --allow-unencrypted` where it runs.", c.name())
+		return api.AsError(err).WithHint("Give it encrypted storage at that site, or accept it with `vmctl vm set %s --allow-unencrypted` where it runs.", c.name())
 	}
 	if err := w.service.checkFit(ctx, "take over", chosen.force, chosen, c); err != nil {
 		return err

@@ -58,6 +58,11 @@ func (c *Creator) Create(ctx context.Context, spec specs.Spec, skipAdmission boo
 	return c.CreateWithDefaults(ctx, spec, skipAdmission, nil)
 }
 
+// CheckHostEncrypts makes one of the checks of a new guest early; see storage.Service.CheckHostEncrypts.
+func (c *Creator) CheckHostEncrypts(ctx context.Context, verb string, spec specs.Spec) error {
+	return c.storage.CheckHostEncrypts(ctx, verb, spec, specs.Spec{})
+}
+
 // createOptions controls how a guest is created.
 type createOptions struct {
 	fresh bool // the guest is not a clone or restore, so vmctl may choose its CPU and I/O settings

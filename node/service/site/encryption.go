@@ -10,6 +10,7 @@ import (
 	"vmctl/node/guest"
 	"vmctl/node/pool"
 	"vmctl/node/records"
+	"vmctl/vm/specs"
 )
 
 // alarmUnencrypted is active while a guest that is on encrypted storage here has a replica that is not.
@@ -31,7 +32,7 @@ func (s *Service) publishEncryptedDisks(ctx context.Context) error {
 	}
 
 	next := records.EncryptedDisks{Node: s.Node, ByGuest: map[string][]string{}}
-	var exposed, withEncryptedDisks []string
+	var exposed []string
 	for _, g := range s.Guests.List() {
 		now := g.State()
 		if g.Spec().Protection.AllowUnencrypted || !hasPartIn(g) {
@@ -42,9 +43,6 @@ func (s *Service) publishEncryptedDisks(ctx context.Context) error {
 		disks := slices.Compact(slices.Sorted(slices.Values(slices.Concat(present, previous.ByGuest[g.ID]))))
 		if len(disks) > 0 {
 			next.ByGuest[g.ID] = disks
-		}
-		if slices.ContainsFunc(present, func(name string) bool { return !pool.IsFiles(name) }) {
-			withEncryptedDisks = append(withEncryptedDisks, g.Name())
 		}
 		if s.hasUnencryptedReplica(g, present) {
 			exposed = append(exposed, fmt.Sprintf("%s on node %s", g.Name(), now.Partner()))
@@ -57,16 +55,36 @@ func (s *Service) publishEncryptedDisks(ctx context.Context) error {
 	slices.Sort(exposed)
 	s.Alarms.RaiseOrClear(alarmUnencrypted, "", len(exposed) > 0, "these guests are on encrypted storage, but their replicas are not known to be: "+
 		strings.Join(exposed, ", ")+". Encrypt that storage, or accept it with `vmctl vm set NAME --allow-unencrypted`")
-	isPlain := len(withEncryptedDisks) > 0 && !s.Guests.Pools().IsHostEncrypted()
-	s.Alarms.RaiseOrClear(alarmPlainHost, "", isPlain, fmt.Sprintf("each of these guests is on encrypted storage, but %s: %s. "+
-		"Encrypt them, or accept it with `vmctl vm set NAME --allow-unencrypted`", pool.PlainHostText(s.Node), strings.Join(withEncryptedDisks, ", ")))
-
 	if maps.EqualFunc(next.ByGuest, previous.ByGuest, slices.Equal) {
 		return nil
 	}
 
 	defer s.Peers.TriggerSync()
 	return stored.Set(key, &next)
+}
+
+// updatePlainHostAlarm leaves the alarm as it is while specs.LocalPool cannot be judged.
+func (s *Service) updatePlainHostAlarm(ctx context.Context) {
+	pools := s.Guests.Pools()
+	local, isChecked := pools.Statuses().Find(specs.LocalPool)
+	if !isChecked || local.Problem != "" {
+		return
+	}
+
+	var exposed []string
+	isDisk := func(name string) bool { return !pool.IsFiles(name) }
+	for _, g := range s.Guests.List() {
+		if !pools.IsHostEncrypted() && !g.Spec().Protection.AllowUnencrypted && slices.ContainsFunc(s.deps.Storage.EncryptedDisks(ctx, g), isDisk) {
+			exposed = append(exposed, g.Name())
+		}
+	}
+	if ctx.Err() != nil {
+		return
+	}
+
+	text := fmt.Sprintf("each of these guests is on encrypted storage, but %s: %s. Encrypt them, or accept it with `vmctl vm set NAME --allow-unencrypted`",
+		pool.PlainHostText(s.Node), strings.Join(exposed, ", "))
+	s.Alarms.RaiseOrClear(alarmPlainHost, "", len(exposed) > 0, text)
 }
 
 // hasPartIn reports whether this host owns a guest, has its disks, or is its partner.

@@ -9,6 +9,8 @@ import (
 
 	"vmctl/node/cli/clitest"
 	"vmctl/node/service/agenttest"
+	"vmctl/store/needtest"
+	"vmctl/vm"
 	"vmctl/vm/specs"
 )
 
@@ -32,10 +34,17 @@ func wantPlainHostAlarm(host *agenttest.Agent, want bool) {
 
 func rawImage(t *testing.T, dir string) string {
 	path := filepath.Join(dir, "image.raw")
-	if err := os.WriteFile(path, guestData, 0o600); err != nil {
+	if err := os.WriteFile(path, make([]byte, specs.MiB), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return path
+}
+
+// createWithUsersFile creates the stopped guest "db" on host a, with a disk that is a file in dir.
+func createWithUsersFile(s *agenttest.Site, dir string) {
+	spec := agenttest.Spec("db", specs.ProtectNone)
+	spec.Disks = []specs.Disk{{Name: "root", Path: rawImage(s.T, dir), Format: specs.FormatRaw}}
+	s.A.MustCreate(spec)
 }
 
 func TestEncryptedDiskNeedsAnEncryptedHost(t *testing.T) {
@@ -55,6 +64,18 @@ func TestEncryptedDiskNeedsAnEncryptedHost(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestConvertedGuestNeedsAnEncryptedHost(t *testing.T) {
+	needtest.Programs(t, "qemu-img")
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		s.A.InstallQEMUImg()
+		encryptLocal(s.A)
+		command := "vmctl import " + rawImage(t, t.TempDir()) + " --name db --memory 64M --force"
+		wantConsentAsked(s.A, command+" --dry-run") // before anything is unpacked
+		wantConsentAsked(s.A, command)
+		clitest.MustRun(s.A, command+" --allow-unencrypted")
+	})
 }
 
 func TestCopiesNeedAnEncryptedHost(t *testing.T) {
@@ -101,14 +122,62 @@ func TestCloneOfAUsersEncryptedFileStaysOutOfAPlainPool(t *testing.T) {
 		s.A.SetUnencrypted(plain)
 		encrypt(s.A)
 		clitest.MustRun(s.A, "vmctl pool add plain dir:"+plain+" --default --force")
-		spec := agenttest.Spec("db", specs.ProtectNone)
-		spec.Disks = []specs.Disk{{Name: "root", Path: rawImage(t, t.TempDir()), Format: specs.FormatRaw}}
-		s.A.MustCreate(spec)
+		createWithUsersFile(s, t.TempDir())
 		clitest.MustRun(s.A, "vmctl snapshot create db first")
 
 		for _, command := range []string{"vmctl vm clone db one", "vmctl snapshot clone db first two"} {
 			wantConsentAsked(s.A, command)
 			clitest.MustRun(s.A, command+" --allow-unencrypted")
 		}
+	})
+}
+
+func TestSingleHostWithAPlainSystemRaisesAnAlarm(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		alone := s.AddHost("x")
+		clitest.MustRun(alone, "vmctl vm create db --memory 64M --force --disk 1M,format=raw")
+		encryptLocal(alone)
+		wantPlainHostAlarm(alone, true)
+	})
+}
+
+func TestFailedDriveOfLocalIsNotTakenForAPlainOne(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		encrypt(s.A)
+		createWithUsersFile(s, t.TempDir())
+		guests := vm.GuestsDir(s.A.StateDir)
+		s.Must(os.Rename(guests, guests+".away"))
+		s.Must(os.Symlink(guests, guests)) // every access fails
+		wantPlainHostAlarm(s.A, false)
+		if local, _ := s.A.Guests.Pools().Statuses().Find(specs.LocalPool); local.Problem == "" {
+			t.Error("the pool has not failed")
+		}
+	})
+}
+
+func TestDiskDoesNotReturnToAPlainFile(t *testing.T) {
+	needtest.Programs(t, "qemu-img")
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		s.A.InstallQEMUImg()
+		plain := t.TempDir()
+		s.A.SetUnencrypted(plain)
+		encrypt(s.A)
+		createWithUsersFile(s, plain)
+		clitest.MustRun(s.A, "vmctl vm disk move db root --force "+t.TempDir())
+		wantConsentAsked(s.A, "vmctl vm disk move db root original")
+	})
+}
+
+func TestConsentOfACloneCoversItsMemory(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		encrypt(s.A)
+		s.A.MustRun(agenttest.Spec("db", specs.ProtectNone))
+		clitest.MustRun(s.A, "vmctl snapshot create db first")
+		clitest.MustRun(s.A, "vmctl vm rm db --force")
+		time.Sleep(time.Minute)
+
+		const clone = "vmctl snapshot clone db first copy --memory --force"
+		wantConsentAsked(s.B, clone)
+		clitest.MustRun(s.B, clone+" --allow-unencrypted")
 	})
 }

@@ -85,6 +85,7 @@ func (s *Service) refresh(ctx context.Context) error {
 		return err
 	}
 
+	s.updatePlainHostAlarm(ctx)
 	var lacking inventory
 	if _, _, isInCluster := s.Peers.Cluster(); isInCluster {
 		lacking, err = s.publish(published, others)

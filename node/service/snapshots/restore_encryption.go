@@ -35,6 +35,7 @@ func (f *FitChecker) CheckEncryption(ctx context.Context, verb string, a Arrival
 		return nil
 	}
 
+	f.pools.RefreshOnce(ctx)
 	now, err := records.DisksEncryptedOn(f.DB, a.VM, func(node string) bool { return g != nil && node == g.OwnerName() })
 	for _, name := range slices.Concat(a.Encrypted, now) {
 		why := ""

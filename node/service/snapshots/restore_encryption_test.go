@@ -6,6 +6,7 @@ import (
 
 	"vmctl/node/api"
 	"vmctl/node/cli/clitest"
+	"vmctl/node/pool"
 	"vmctl/node/service/agenttest"
 	"vmctl/node/service/snapshots"
 	"vmctl/vm/specs"
@@ -30,5 +31,18 @@ func TestReturningGuestIsJudgedByItsNewPool(t *testing.T) {
 
 		arrival.Spec.Protection.AllowUnencrypted = true // as set at the other site
 		s.Must(fit.CheckEncryption(t.Context(), "take over", arrival))
+	})
+}
+
+func TestEncryptionIsJudgedBeforeThePoolsWereFirstChecked(t *testing.T) {
+	agenttest.WithNode(t, func(t *testing.T, n *agenttest.Agent) {
+		n.SetEncrypted("/")
+		pools, err := pool.Open(n.DB, n.Node, n.StateDir, func(string) {})
+		n.Must(err)
+		pools.IsEncryptedAt = n.Guests.Pools().IsEncryptedAt
+
+		var arrival snapshots.Arrival
+		arrival.Encrypted = []string{pool.BootFiles}
+		n.Must(snapshots.NewFitChecker(n.Base, pools, nil, nil).CheckEncryption(t.Context(), "restore", arrival))
 	})
 }

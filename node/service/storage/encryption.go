@@ -83,6 +83,7 @@ func (s *Service) CheckStaysEncrypted(ctx context.Context, g *guest.Guest, diskN
 // CheckHostEncrypts refuses a new disk on encrypted storage if this host would keep copies of it on other storage. old is
 // empty for a new guest.
 func (s *Service) CheckHostEncrypts(ctx context.Context, verb string, spec, old specs.Spec) error {
+	s.pools.RefreshOnce(ctx)
 	if spec.Protection.AllowUnencrypted || s.pools.IsHostEncrypted() {
 		return nil
 	}

@@ -43,9 +43,7 @@ type importJob struct {
 // createGuest creates the guest and starts it if requested. fill writes the contents of its disks.
 func (c *importJob) createGuest(ctx context.Context, fill func(context.Context, vm.Layout) error) (api.ImportExportProgress, error) {
 	o := c.options
-	spec := c.spec()
-	spec.Protection.AllowUnencrypted = o.AllowUnencrypted
-	v, err := c.creator.CreateWithDefaults(ctx, spec, o.Force, c.thenWriteBoard(fill))
+	v, err := c.creator.CreateWithDefaults(ctx, c.spec(), o.Force, c.thenWriteBoard(fill))
 	if err != nil {
 		return c.work, c.apiError(ctx, err)
 	}
@@ -83,6 +81,9 @@ func (c *importJob) plan(ctx context.Context) error {
 		return err
 	}
 	if err := c.validateSpec(); err != nil {
+		return err
+	}
+	if err := c.creator.CheckHostEncrypts(ctx, "import", c.spec()); err != nil { // unpacking writes to the state directory
 		return err
 	}
 
@@ -200,6 +201,7 @@ func (c *importJob) spec() specs.Spec {
 	f := c.work.Foreign
 	s := specs.Spec{Name: c.work.VM, CPUs: f.CPUs, Memory: specs.Size(f.Memory), Display: specs.DisplayVNC, Firmware: f.Firmware}
 	s.Template = c.guest.IsTemplate && !c.options.Start
+	s.Protection.AllowUnencrypted = c.options.AllowUnencrypted
 	s.SecureBoot = new(f.SecureBoot)
 	s.TPM = new(f.TPM)
 	s.GenerationID = c.board.generationID
