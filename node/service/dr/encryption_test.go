@@ -3,7 +3,6 @@ package dr
 import (
 	"net"
 	"testing"
-	"time"
 
 	"vmctl/node/api"
 	"vmctl/node/offsite"
@@ -12,7 +11,7 @@ import (
 func TestHandoverPointIsNotResentToUnencryptedStorage(t *testing.T) {
 	withShop(t, func(t *testing.T, s shop) {
 		s.SetEncrypted("/")
-		time.Sleep(time.Minute)
+		s.Guests.Pools().Refresh(t.Context())
 		s.claim(2, offsite.Released, true)
 		st, err := s.dr.claims.standingOf(s.id)
 		s.Must(err)
