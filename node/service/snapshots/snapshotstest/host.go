@@ -29,7 +29,6 @@ import (
 // Host is node a, with an empty snapshot store and no guests.
 type Host struct {
 	service.Base
-	DB     *store.DB
 	Local  *snapshot.LocalStore
 	Events *eventstest.Fixture
 	t      *testing.T
@@ -53,9 +52,9 @@ func newHost(t *testing.T, newMembers func(*testing.T, *store.DB) *cluster.Membe
 	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
 	db := eventstest.OpenDB(t, filepath.Join(dir, "db"))
 	t.Cleanup(func() { _ = db.Close() })
-	h := &Host{DB: db, Events: eventstest.NewFixture(t, db), Gate: guest.OpenGate{}, t: t}
+	h := &Host{Events: eventstest.NewFixture(t, db), Gate: guest.OpenGate{}, t: t}
 	h.Local = snapshot.NewLocalStoreWithSpares(filepath.Join(dir, "snapshots"), h.findSpare)
-	h.Base = service.Base{Node: "a", StateDir: dir, Journal: h.Events.Journal, Alarms: h.Events.Alarms, Log: log}
+	h.Base = service.Base{DB: db, Node: "a", StateDir: dir, Journal: h.Events.Journal, Alarms: h.Events.Alarms, Log: log}
 	var err error
 	h.Self, err = cluster.RecordAgentStart(db, h.Node)
 	h.Must(err)
