@@ -23,7 +23,7 @@ func TestFinishRestoreOfAGuestThatCannotStart(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		ir := &InstantRestorer{Base: b.Host.Base, repos: b.repos, spares: NewSpares(b.repos, snapshots.NewStores(b.Host.Base, b.DB, b.Local), noSites{})}
+		ir := &InstantRestorer{Base: b.Host.Base, repos: b.repos, spares: NewSpares(b.repos, snapshots.NewStores(b.Host.Base, b.Host.DB, b.Local), noSites{})}
 		_, err := ir.FinishRestore(ctx, "web", api.FinishRestoreOptions{}, ignoreWork)
 		if err == nil || !strings.Contains(api.AsError(err).Hint, "vmctl vm stop web") {
 			t.Errorf("the command does not name the way out: %v", err)

@@ -42,7 +42,7 @@ var secondMiB = []api.LostRange{{Part: "disk0", Offset: 1 << 20, Length: 1 << 20
 
 func newRotten(t *testing.T, intactTargets ...string) rotten {
 	b := rotten{fixture: newFixture(t), disk: snapshotstest.RandomBytes(1, 3<<20)}
-	b.repairer = NewRepairer(b.Targets, NewSpares(b.repos, snapshots.NewStores(b.Host.Base, b.DB, b.Local), noSites{}))
+	b.repairer = NewRepairer(b.Targets, NewSpares(b.repos, snapshots.NewStores(b.Host.Base, b.Host.DB, b.Local), noSites{}))
 	b.FindSpare = b.repairer.spares.Find
 	b.dir = b.addDirectoryTarget("nas")
 	snap := b.snapshot("web", "first", b.disk)

@@ -48,7 +48,7 @@ func TestUnreachableSpareIsNoLoss(t *testing.T) {
 
 func TestNodeThatIsDownMayHaveASpare(t *testing.T) {
 	b := startAgent(t, snapshotstest.NewPairedHost(t))
-	spares := NewSpares(b.repos, snapshots.NewStores(b.Host.Base, b.DB, b.Local), noSites{})
+	spares := NewSpares(b.repos, snapshots.NewStores(b.Host.Base, b.Host.DB, b.Local), noSites{})
 
 	_, err := spares.Find(t.Context(), repository.BlockRef{Hash: repository.Hash{1}, Length: 1})
 	if errors.Is(err, repository.ErrNotFound) || !strings.Contains(err.Error(), "node b") {
