@@ -44,7 +44,10 @@ func (s *Service) Grow(ctx context.Context, options api.GrowOptions) (api.Cluste
 		return api.Cluster{}, api.Errorf(api.Conflict, "%s: it must have two nodes first", attempt).
 			WithHint("Add the second with `vmctl cluster token` and `vmctl cluster join`.")
 	}
-	if err := s.Peers.SyncIfReachable(ctx, peer.Name); err != nil {
+
+	limited, cancel := context.WithTimeout(ctx, service.RequestTimeout)
+	defer cancel()
+	if err := s.Peers.SyncWith(limited, peer.Name); err != nil { // a new peer answers before its heartbeats arrive
 		tooOld := s.Peers.CheckNotTooOld(peer.Name)
 		if tooOld != nil {
 			return api.Cluster{}, service.Prefixed(attempt, tooOld)
