@@ -205,3 +205,18 @@ func TestPointsAreNotOnTheDriveOfLocal(t *testing.T) {
 		wantConsentAsked(s.A, "vmctl dr enable db")
 	})
 }
+
+func TestRefusedMoveToASecondSiteNamesItsRemedy(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		s.AddSecondSite()
+		encrypt(s.A, s.B, s.Second)
+		s.A.MustCreate(agenttest.Spec("db", specs.ProtectNone))
+		clitest.MustRun(s.A, "vmctl dr enable db")
+		wantPoints(s, true)
+		exposeLocal(s.Second)
+
+		const move = "vmctl dr move db --to hq"
+		clitest.Follow(s.A, clitest.Run(s.A, move).Output(), "--allow-unencrypted")
+		clitest.MustRun(s.A, move)
+	})
+}

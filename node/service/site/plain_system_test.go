@@ -181,3 +181,22 @@ func TestConsentOfACloneCoversItsMemory(t *testing.T) {
 		clitest.MustRun(s.B, clone+" --allow-unencrypted")
 	})
 }
+
+func TestPlainGuestEntersAnEncryptedPoolOnlyOnAnEncryptedHost(t *testing.T) {
+	needtest.Programs(t, "qemu-img")
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		s.A.InstallQEMUImg()
+		createWithData(s, specs.ProtectNone)
+		backUp(s)
+		vault := t.TempDir()
+		s.A.SetEncrypted(vault)
+		clitest.MustRun(s.A, "vmctl pool add vault dir:"+vault+" --force")
+		encryptLocal(s.B)
+
+		wantConsentAsked(s.B, "vmctl backup restore db --as copy")
+		wantConsentAsked(s.A, "vmctl pool drain local vault")
+		const move = "vmctl vm disk move db root vault --force"
+		clitest.Follow(s.A, clitest.Run(s.A, move).Output(), "--allow-unencrypted")
+		clitest.MustRun(s.A, move)
+	})
+}

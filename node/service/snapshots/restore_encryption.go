@@ -37,18 +37,26 @@ func (f *FitChecker) CheckEncryption(ctx context.Context, verb string, a Arrival
 
 	f.pools.RefreshOnce(ctx)
 	now, err := records.DisksEncryptedOn(f.DB, a.VM, func(node string) bool { return g != nil && node == g.OwnerName() })
-	for _, name := range slices.Concat(a.Encrypted, now) {
-		why := ""
+	why := f.whyExposed(ctx, a, g, slices.Concat(a.Encrypted, now))
+	if why == "" {
+		return err
+	}
+	return api.Errorf(api.Unsafe, "%s %s: %s", verb, a.Spec.Name, why).WithHint("Do that on encrypted storage, or accept it with --allow-unencrypted.")
+}
+
+// whyExposed returns "" if a guest with these encrypted disks may arrive on this host.
+func (f *FitChecker) whyExposed(ctx context.Context, a Arrival, g *guest.Guest, encrypted []string) string {
+	for _, name := range encrypted {
 		if f.wouldExpose(ctx, a, g, name) {
-			why = pool.ExposureText(name, "node "+f.Node)
-		} else if !pool.IsFiles(name) && !hasPartIn(g) && !f.pools.IsHostEncrypted() {
-			why = "it comes from encrypted storage, but " + pool.PlainHostText(f.Node)
-		}
-		if why != "" {
-			return api.Errorf(api.Unsafe, "%s %s: %s", verb, a.Spec.Name, why).WithHint("Do that on encrypted storage, or accept it with --allow-unencrypted.")
+			return pool.ExposureText(name, "node "+f.Node)
 		}
 	}
-	return err
+
+	isInEncryptedPool := func(d specs.Disk) bool { return f.pools.IsPoolEncrypted(f.poolOf(a, d)) }
+	if !hasPartIn(g) && !f.pools.IsHostEncrypted() && slices.ContainsFunc(a.PlacedSpec().Disks, isInEncryptedPool) {
+		return "it would be on encrypted storage, but " + pool.PlainHostText(f.Node)
+	}
+	return ""
 }
 
 // checkStaysEncrypted refuses to clone a snapshot, or a guest, to unencrypted storage of this host. A consent holds for the clone too.

@@ -72,12 +72,31 @@ func (s *Service) whyUnencryptedOn(node string, spec specs.Spec, disks []string,
 	return ""
 }
 
-// CheckStaysEncrypted refuses to move a disk or a replica from encrypted storage of this host to other storage.
+// CheckStaysEncrypted refuses to move a disk or a replica from encrypted storage of this host to other storage. A move in the
+// other direction is judged as CheckHostEncrypts judges a new disk.
 func (s *Service) CheckStaysEncrypted(ctx context.Context, g *guest.Guest, diskName, from, to string) error {
-	if g.Spec().Protection.AllowUnencrypted || !s.pools.IsEncrypted(ctx, from) || s.pools.IsEncrypted(ctx, to) {
+	if g.Spec().Protection.AllowUnencrypted {
 		return nil
 	}
-	return api.Errorf(api.Unsafe, "move a disk of %s: %s", g.Name(), pool.UnencryptedText(g.Name(), diskName, filepath.Dir(to)+" on node "+s.Node))
+
+	s.pools.RefreshOnce(ctx)
+	wasEncrypted, isEncrypted := s.pools.IsEncrypted(ctx, from), s.pools.IsEncrypted(ctx, to)
+	switch {
+	case wasEncrypted && !isEncrypted:
+		return api.Errorf(api.Unsafe, "move a disk of %s: %s", g.Name(), pool.UnencryptedText(g.Name(), diskName, filepath.Dir(to)+" on node "+s.Node))
+	case isEncrypted && !wasEncrypted && !s.pools.IsHostEncrypted():
+		return s.errPlainHost("move a disk of "+g.Name(), diskName, consentCommand(g.Name()))
+	}
+	return nil
+}
+
+func consentCommand(guestName string) string {
+	return "`vmctl vm set " + guestName + " --allow-unencrypted`"
+}
+
+func (s *Service) errPlainHost(attempt, diskName, consent string) error {
+	return api.Errorf(api.Unsafe, "%s: disk %s would be on encrypted storage, but %s; encrypt them, or accept that with %s",
+		attempt, diskName, pool.PlainHostText(s.Node), consent)
 }
 
 // CheckHostEncrypts refuses a new disk on encrypted storage if this host would keep copies of it on other storage. old is
@@ -102,10 +121,9 @@ func (s *Service) CheckHostEncrypts(ctx context.Context, verb string, spec, old 
 
 		consent := "--allow-unencrypted"
 		if old.Name != "" {
-			consent = "`vmctl vm set " + old.Name + " --allow-unencrypted`"
+			consent = consentCommand(old.Name)
 		}
-		return api.Errorf(api.Unsafe, "%s %s: disk %s would be on encrypted storage, but %s", verb, spec.Name, d.Name, pool.PlainHostText(s.Node)).
-			WithHint("Encrypt them, or accept that with %s.", consent)
+		return s.errPlainHost(verb+" "+spec.Name, d.Name, consent)
 	}
 	return nil
 }
