@@ -22,7 +22,7 @@ import (
 )
 
 // TestRestoreWithDifferentNICs checks that a restored guest has exactly the taps of the snapshot's
-// NICs.
+// NICs. The second restore removes a NIC, which only --force brings back.
 func TestRestoreWithDifferentNICs(t *testing.T) {
 	b := newTestbed(t, "--protection", "none")
 	one, atOne := b.takeSnapshot(b.A, "one")
@@ -30,11 +30,16 @@ func TestRestoreWithDifferentNICs(t *testing.T) {
 	b.waitForSteps(10)
 	two, atTwo := b.takeSnapshot(b.A, "two")
 	for _, step := range []struct {
-		to   api.Snapshot
-		at   uint64
-		taps int
-	}{{two, atTwo, 2}, {one, atOne, 1}, {two, atTwo, 2}} {
-		b.restoreAndCheck(b.A, step.to, step.at, "--discard-current")
+		to    api.Snapshot
+		at    uint64
+		flags []string
+		taps  int
+	}{
+		{two, atTwo, []string{"--discard-current"}, 2},
+		{one, atOne, []string{"--discard-current"}, 1},
+		{two, atTwo, []string{"--discard-current", "--force"}, 2},
+	} {
+		b.restoreAndCheck(b.A, step.to, step.at, step.flags...)
 		taps, err := b.A.TapDevices(t.Context())
 		if b.must(err); len(taps) != step.taps {
 			t.Errorf("with snapshot %s the taps are %q", step.to.Name, taps)
