@@ -20,8 +20,9 @@ import (
 // plantedFault is something that a faulty product might do during an operation.
 type plantedFault struct {
 	name, symptom string
-	changes       facts // what the operation claims to do
-	fault         fault // injected when the operation has replied
+	level         string // the guest's protection, if it is not the sweep's usual one
+	changes       facts  // what the operation claims to do
+	fault         fault  // injected when the operation has replied
 	plant         func(ctx context.Context, c *call, guest api.VM, background *sync.WaitGroup) error
 }
 
@@ -47,8 +48,8 @@ var plantedFaults = []plantedFault{
 		plant: func(ctx context.Context, c *call, _ api.VM, _ *sync.WaitGroup) error {
 			return errors.Join(addDisk(ctx, c), errInterrupted)
 		}},
-	{name: "different replica", symptom: "the replica of web differs", plant: func(_ context.Context, c *call, v api.VM, _ *sync.WaitGroup) error {
-		return overwrite(c.imagesOf(c.B, v.UUID)[0], 128*sectorSize)
+	{name: "different replica", symptom: "the replica of web differs", plant: func(_ context.Context, _ *call, v api.VM, _ *sync.WaitGroup) error {
+		return overwrite(v.Disks[0].Path, 128*sectorSize) // the partner would notice a write to its own image, and repair it
 	}},
 	{name: "empty disk", symptom: "lacks the data of its image", changes: facts{"web/data": "1048576"},
 		plant: func(ctx context.Context, c *call, _ api.VM, _ *sync.WaitGroup) error {
@@ -65,7 +66,7 @@ var plantedFaults = []plantedFault{
 	{name: "leftover file", symptom: "leftover file", plant: func(_ context.Context, c *call, _ api.VM, _ *sync.WaitGroup) error {
 		return os.WriteFile(filepath.Join(c.pools[c.B], "staged"), nil, 0o600)
 	}},
-	{name: "endless job", symptom: "jobs remain", plant: func(ctx context.Context, c *call, _ api.VM, background *sync.WaitGroup) error {
+	{name: "endless job", symptom: "jobs remain", level: "none", plant: func(ctx context.Context, c *call, _ api.VM, background *sync.WaitGroup) error {
 		background.Go(func() { _, _ = c.client.Act(context.WithoutCancel(ctx), c.name, api.Stop, time.Hour) }) // the guest ignores its power button
 		return c.await(ctx, func() error {
 			if jobs, err := c.client.Jobs(ctx); len(jobs) == 0 {
@@ -153,7 +154,7 @@ func TestPlantedFaults(t *testing.T) {
 }
 
 func (s *site) runPlanted(ctx context.Context, planted plantedFault, background *sync.WaitGroup) error {
-	c, before, changes, err := s.stage(ctx, operation{changes: func(*call) facts { return planted.changes }})
+	c, before, changes, err := s.stage(ctx, operation{level: planted.level, changes: func(*call) facts { return planted.changes }})
 	if err != nil {
 		return err
 	}
