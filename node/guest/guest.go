@@ -143,6 +143,7 @@ func (g *Guest) runAsOwner(ctx context.Context) {
 				return
 			}
 			g.Starter.handleStartError(err)
+			g.Starter.paceRetry(roleCtx)
 			continue
 		}
 		g.supervisor.supervise(roleCtx, m, g.Starter.lastStart(), g.Power)

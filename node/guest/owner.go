@@ -18,6 +18,7 @@ import (
 	"vmctl/node/run"
 	"vmctl/node/state"
 	"vmctl/vm"
+	"vmctl/vm/wait"
 )
 
 // alarmStart is raised while a guest should run but fails to start.
@@ -47,6 +48,7 @@ type Starter struct {
 	attempt           *scheduler.AttemptGuestStart // the current or last start attempt
 	fastFailoverEpoch uint64                       // the epoch of the last fast failover to this node
 	oldCopyEndsAt     time.Time                    // when the lease of the copy that it replaced has expired
+	retriedAt         time.Time                    // when a failure outside a start attempt was last retried
 
 	bootedAt atomic.Pointer[time.Time] // nil until this agent boots the guest
 }
@@ -134,18 +136,18 @@ func (sta *Starter) waitForStartPermission(ctx context.Context) (failover *ha.Ta
 			}
 			sta.secondary.Shared.PrefetchRelease(ctx, failover.Epoch)
 		}
-		wait := time.Until(st.NoStartBefore())
+		delay := time.Until(st.NoStartBefore())
 		switch {
-		case !hasLease(g) || wait > 0 || sta.agent.IsNodeShuttingDown() || st.MigratingOffline():
+		case !hasLease(g) || delay > 0 || sta.agent.IsNodeShuttingDown() || st.MigratingOffline():
 		case failover != nil && !st.ShouldRun():
 			return failover, nil
 		case st.ShouldRun() && st.PermittedStartAttempt() != nil && sta.beginStart(st.PermittedStartAttempt()):
 			return failover, nil
 		}
-		if wait <= 0 {
-			wait = time.Second // poll: lease expiry does not signal a change
+		if delay <= 0 {
+			delay = time.Second // poll: lease expiry does not signal a change
 		}
-		timer := time.NewTimer(wait)
+		timer := time.NewTimer(delay)
 		if st.IsStoppedAndIdle() && !sta.restorer.isRetaining() {
 			timer.Stop() // only a state change can start the guest
 		}
@@ -286,7 +288,9 @@ func (sta *Starter) handleStartError(err error) {
 		sta.planner.Submit(scheduler.StartFailed{ID: attempt.ID, Method: attempt.Method, Reason: err.Error()})
 		return
 	}
-	sta.journal.Record(events.Warning, "start-failed", name, err.Error())
+	if attempt != nil || g.State().FailureReason() != err.Error() { // only the planner's attempts are limited in number
+		sta.journal.Record(events.Warning, "start-failed", name, err.Error())
+	}
 	sta.alarms.RaiseOrClear(alarmStart, name, true, err.Error())
 	if attempt == nil {
 		g.FailAndDelayStart(err.Error(), 5*time.Second)
@@ -294,6 +298,16 @@ func (sta *Starter) handleStartError(err error) {
 	}
 	g.MarkFailed(err.Error())
 	sta.planner.Submit(scheduler.StartFailed{ID: attempt.ID, Method: attempt.Method, Reason: err.Error()})
+}
+
+// paceRetry keeps the retries of a failure outside a start attempt a second apart. The start delay does not, because
+// adoption and the record of a failover come before it. A first retry is immediate: a running guest waits for its lease.
+func (sta *Starter) paceRetry(ctx context.Context) {
+	if sta.attempt != nil {
+		return
+	}
+	wait.Sleep(ctx, time.Until(sta.retriedAt.Add(time.Second)))
+	sta.retriedAt = time.Now()
 }
 
 // lastStart describes how the running QEMU has come to run.
