@@ -139,8 +139,8 @@ func TestManualPromotion(t *testing.T) {
 }
 
 // TestSwitchoverWithStoppedGuard suspends the guard with SIGSTOP before a switchover. The guest
-// must stay on its owner. After SIGCONT the guard handles the pause request of the abandoned
-// switchover, and the guest must then be protected as before.
+// must stay on its owner. After SIGCONT the guard handles an abandoned pause request, of the switchover
+// or of a checkpoint that came first, and the guest must then be protected as before.
 func TestSwitchoverWithStoppedGuard(t *testing.T) {
 	b := sharedTestbed(t, resumeLab)
 	v := b.waitSynced(b.A)
@@ -149,8 +149,11 @@ func TestSwitchoverWithStoppedGuard(t *testing.T) {
 	b.must(lab.SignalProcess(guard, syscall.SIGSTOP))
 	out, err := b.A.RunVmctl(t.Context(), "node", "maintenance", "on")
 	b.must(lab.SignalProcess(guard, syscall.SIGCONT))
-	if err == nil || !strings.Contains(out, "STAYS") || !strings.Contains(out, "pause-begin") {
+	if err == nil || !strings.Contains(out, "STAYS") {
 		t.Errorf("%s, %v", out, err)
+	}
+	if !strings.Contains(string(b.logOf(b.A)), "pause-begin") {
+		t.Errorf("nothing has asked the stopped guard for a pause: %s", out)
 	}
 	_, err = b.A.RunVmctl(t.Context(), "node", "maintenance", "off")
 	b.must(err)
