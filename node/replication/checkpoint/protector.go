@@ -356,7 +356,7 @@ func (p *Protector) ReplicateOverLink(ctx context.Context, dialDisks, dialCheckp
 		return err
 	}
 	if err := p.FinishAdoption(ctx); err != nil {
-		return err
+		return causeIfCanceled(ctx, err)
 	}
 	if p.config.Hold != nil {
 		p.config.Hold.OnDisksInSync()
@@ -392,7 +392,7 @@ func (p *Protector) sendCheckpoints(ctx context.Context, dial DialFunc, interval
 	defer context.AfterFunc(p.checkpointsEnded, func() { cancel(nil) })()
 	stream, _, err := dial(ctx)
 	if err != nil {
-		return err
+		return causeIfCanceled(ctx, err)
 	}
 	defer p.sender.Close()
 	peer, err := p.sender.Attach(ctx, stream)
@@ -416,7 +416,18 @@ func (p *Protector) sendCheckpoints(ctx context.Context, dial DialFunc, interval
 	p.lastPrecopy = precopyHistory{changed: unknownPages}
 	defer p.setStrain("")
 	defer p.markLoopRunning()()
-	return p.checkpointLoop(ctx, interval)
+	err = p.checkpointLoop(ctx, interval)
+	return causeIfCanceled(ctx, err)
+}
+
+// causeIfCanceled replaces the error of a step that the end of the link has interrupted with the reason for that end.
+// It keeps the errors on which the caller must act.
+func causeIfCanceled(ctx context.Context, err error) error {
+	isInterrupted := ctx.Err() != nil && errors.Is(err, context.Canceled)
+	if !isInterrupted || errors.Is(err, ErrSwitchedOver) || errors.Is(err, vm.ErrMirrorJobFailed) {
+		return err
+	}
+	return context.Cause(ctx)
 }
 
 // watchMirrors monitors the mirrors of a guest without checkpoints, until they fail or ctx ends.
