@@ -140,8 +140,11 @@ func TestFTForVhostGuestOfTheRelease(t *testing.T) {
 	expectServed("a power cut")
 	b.waitForBuffering()
 	b.cli(b.A, "vm set "+lab.GuestName+" --protection resume")
-	b.must(lab.Eventually(t.Context(), time.Minute, func() error { return checkSideTaps(b.A, 0) }))
 	expectServed("the switch back")
+	b.must(lab.Eventually(t.Context(), time.Minute, func() error { return checkSideTaps(b.A, 1) })) // resume is durable
+	b.cli(b.A, "vm set "+lab.GuestName+" --durable=false")
+	b.must(lab.Eventually(t.Context(), time.Minute, func() error { return checkSideTaps(b.A, 0) }))
+	expectServed("the end of durability")
 }
 
 // TestRestoreOnLesserCPU checks that a snapshot's memory is not loaded into a CPU that lacks
