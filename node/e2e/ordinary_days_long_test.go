@@ -97,9 +97,9 @@ func TestFullPoolFailsOver(t *testing.T) {
 
 // TestNearlyFullPoolMigrates checks that a guest leaves with its memory, and stays away while the pool is so full.
 func TestNearlyFullPoolMigrates(t *testing.T) {
-	b := disposableTestbed(t, resumeLab)
-	// An earlier test of this lab may have left the guest away from its home.
-	b.expectOutput(b.A, "vm set "+lab.GuestName+" --home "+b.A.Name+" --failback when-synced --failback-delay 1", "")
+	// The lab is new, because an uplink that an earlier test has unplugged would put off the failback for a minute.
+	b := disposableTestbed(t, &labKind{prepare: prepareFaults, flags: resumeLab.flags})
+	b.expectOutput(b.A, "vm set "+lab.GuestName+" --failback when-synced --failback-delay 1", "")
 	b.waitSynced(b.A)
 
 	began := time.Now()
