@@ -102,3 +102,17 @@ func editUnnoticed(s *agenttest.Site, id, edit string) {
 	s.Must(errors.Join(err, image.Close(), g.Ledger().UpdateImageFingerprint("d0")))
 	g.Ledger().Unverified = true
 }
+
+func TestRefusalSaysWhyTheReplicaCannotBeVerified(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		id := makeVerificationDue(false)(s)
+		const reason = "no space left on device"
+		g := s.A.Guests.Get(string(id))
+		g.SetReplicationPhaseOutdated(reason)
+
+		err := clitest.Run(s.A, "vmctl migrate web").Err()
+		if err == nil || !strings.Contains(err.Error(), "verified first: it is outdated ("+reason+")") {
+			t.Errorf("got %v, want a refusal with the reason %q", err, reason)
+		}
+	})
+}

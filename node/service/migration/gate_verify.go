@@ -1,6 +1,7 @@
 package migration
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -56,7 +57,7 @@ func awaitVerification(ctx context.Context, g *guest.Guest) error {
 	for g.Ledger().NeedsReplicaVerification() {
 		now := g.State()
 		phase := now.ReplicationPhase()
-		obstacle := fmt.Errorf("it is %s", phase)
+		obstacle := describeReplica(&now)
 		switch {
 		case !now.IsRunning():
 			return errors.New("the guest does not run")
@@ -77,4 +78,13 @@ func awaitVerification(ctx context.Context, g *guest.Guest) error {
 		}
 	}
 	return nil
+}
+
+// describeReplica returns the replica's phase with its reason, such as a full disk.
+func describeReplica(now *state.State) error {
+	reason := cmp.Or(now.ResyncFailure(), now.ReplicationPhaseReason())
+	if reason == "" {
+		return fmt.Errorf("it is %s", now.ReplicationPhase())
+	}
+	return fmt.Errorf("it is %s (%s)", now.ReplicationPhase(), reason)
 }
