@@ -293,6 +293,9 @@ func TestReplicaStorageFails(t *testing.T) {
 		s.storage[s.B].Set(fault)
 		s.expectSummary(s.A, false, "")
 		s.expectAlarm(s.A, "peer-lacks", "storage of the replica")
+		if fault == faultyfs.Hang {
+			s.expectAlarm(s.B, "pool-unavailable", "does not answer")
+		}
 		status, err := s.WaitForGuestResponse(t.Context(), 10*time.Second)
 		s.must(err)
 		s.waitForProgress(status)

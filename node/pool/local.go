@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"vmctl/node/model"
 	"vmctl/vm"
@@ -13,10 +14,17 @@ import (
 
 // The pool specs.LocalPool is vm.GuestsDir, which also has the small files of the guests whose disks are in other pools.
 
+// localDirTimeout keeps a drive that hangs from blocking those who would report it.
+const localDirTimeout = time.Second
+
 // LocalDir returns a directory on the file system of specs.LocalPool. That pool's own appears with the first guest.
 func LocalDir(stateDir string) string {
+	ctx, cancel := context.WithTimeout(context.Background(), localDirTimeout)
+	defer cancel()
+
 	dir := vm.GuestsDir(stateDir)
-	if disk.IsMissing(dir) {
+	isMissing, _ := disk.WithinDeadline(ctx, "the existence of "+dir, func() (bool, error) { return disk.IsMissing(dir), nil }) // what hangs exists
+	if isMissing {
 		return stateDir
 	}
 	return dir

@@ -252,8 +252,8 @@ func (s *Service) DiskWarnings(g *guest.Guest, diskName string) (warnings []stri
 func (s *Service) Advertise(info *cluster.NodeInfo) {
 	info.Pools, info.ReplicaPools = s.withOwedBytes(s.pools.Statuses()), s.replicaPools()
 	info.IsStateEncrypted = s.pools.IsStateEncrypted()
-	if free, err := s.Space.advertisedBytes(); err == nil {
-		info.FreeDiskBytes, info.OvercommittedBytes = free, s.Space.OvercommittedBytes()
+	if space, err := s.Space.advertisedSpace(); err == nil {
+		info.FreeDiskBytes, info.OvercommittedBytes = space.unreserved, space.overcommitted
 	}
 }
 

@@ -40,11 +40,19 @@ func (s *SpaceTracker) UnreservedBytes(path string) (int64, error) {
 	return max(left-owed, 0), err
 }
 
-// advertisedBytes is UnreservedBytes for specs.LocalPool, without reading any disk.
-func (s *SpaceTracker) advertisedBytes() (int64, error) {
-	dir := pool.LocalDir(s.base.StateDir)
-	left, _, err := s.unreserved(dir)
-	return max(left-s.base.Guests.OwedBytes(dir), 0), err
+// localSpace is what the other nodes learn of the space in specs.LocalPool.
+type localSpace struct{ unreserved, overcommitted int64 }
+
+// advertisedSpace reads no disk, and fails if the drive hangs: every record that this node sends waits for it.
+func (s *SpaceTracker) advertisedSpace() (localSpace, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), reservationStatTimeout)
+	defer cancel()
+
+	return disk.WithinDeadline(ctx, "the space for guests in "+s.base.StateDir, func() (localSpace, error) {
+		dir := pool.LocalDir(s.base.StateDir)
+		left, _, err := s.unreserved(dir)
+		return localSpace{max(left-s.base.Guests.OwedBytes(dir), 0), s.OvercommittedBytes()}, err
+	})
 }
 
 // OvercommittedBytes returns by how many bytes the reservations exceed the space that is left for them in
