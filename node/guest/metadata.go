@@ -1,11 +1,13 @@
 package guest
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"time"
 
 	"vmctl/node/records"
 	"vmctl/node/state"
@@ -38,7 +40,7 @@ type MetadataFile struct {
 // every guest on this node, and the record of its disks' mounts.
 func (a *Manager) WriteGuestMetadataFiles(membership ClusterMembership) {
 	for _, g := range a.List() {
-		if err := g.Metadata.WriteMetadataFile(membership); err != nil {
+		if err := g.Metadata.refresh(membership); err != nil {
 			g.Log.Warn("cannot write the label in the guest's directory", "error", err)
 		}
 		if err := g.Metadata.recordMounts(); err != nil {
@@ -83,6 +85,27 @@ func (mf *MetadataFile) recordMounts() error {
 // WriteMetadataFile writes the metadata file, which describes the guest whose files are in the
 // directory, if its content has changed. A guest without a directory has no metadata file.
 func (mf *MetadataFile) WriteMetadataFile(membership ClusterMembership) error {
+	return mf.write(context.Background(), membership)
+}
+
+// metadataTimeout limits how long the periodic upkeep of the file blocks the guest's record if the drive hangs.
+const metadataTimeout = 2 * time.Second
+
+// refresh is WriteMetadataFile for a caller that comes again.
+func (mf *MetadataFile) refresh(membership ClusterMembership) error {
+	ctx, cancel := context.WithTimeout(context.Background(), metadataTimeout)
+	defer cancel()
+	return mf.write(ctx, membership)
+}
+
+// access calls do, which uses the file, after all earlier calls have ended. If ctx ends first, do may still finish later.
+func (mf *MetadataFile) access(ctx context.Context, do func() error) error {
+	path := filepath.Join(mf.guest.Layout.State, records.GuestMetadataFileName)
+	_, err := disk.WithinDeadline(ctx, path, func() (struct{}, error) { return struct{}{}, do() })
+	return err
+}
+
+func (mf *MetadataFile) write(ctx context.Context, membership ClusterMembership) error {
 	g := mf.guest
 	return g.WithRecordWritesBlocked(func(s state.State) error {
 		record, local := s.Record(), s.LocalState()
@@ -92,10 +115,12 @@ func (mf *MetadataFile) WriteMetadataFile(membership ClusterMembership) error {
 		if s.Removed() || inputs == mf.lastMetadata {
 			return nil
 		}
-		if _, err := os.Stat(g.Layout.State); errors.Is(err, fs.ErrNotExist) {
-			return nil
-		}
-		err := mf.metadataOf(s, membership).Write(g.Layout.State)
+		err := mf.access(ctx, func() error {
+			if _, err := os.Stat(g.Layout.State); errors.Is(err, fs.ErrNotExist) {
+				return err
+			}
+			return mf.metadataOf(s, membership).Write(g.Layout.State)
+		})
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
@@ -127,23 +152,28 @@ func (mf *MetadataFile) metadataOf(s state.State, membership ClusterMembership) 
 
 // WithholdSecrets replaces the secrets in the metadata file with placeholders. Another host must have them.
 func (mf *MetadataFile) WithholdSecrets() error {
-	dir := mf.guest.Layout.State
+	ctx, cancel := context.WithTimeout(context.Background(), metadataTimeout)
+	defer cancel()
 	return mf.guest.WithRecordWritesBlocked(func(s state.State) error {
 		if s.Removed() || !s.Record().LacksSecrets {
 			return nil
 		}
-		label, err := records.ReadGuestMetadataFile(dir)
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil
-		}
-		if err != nil || label.LacksSecrets {
-			return err
-		}
-
-		label.Spec = label.Spec.WithoutSecrets()
-		label.LacksSecrets = true
-		return label.Write(dir)
+		return mf.access(ctx, func() error { return removeSecretsFromLabel(mf.guest.Layout.State) })
 	})
+}
+
+func removeSecretsFromLabel(dir string) error {
+	label, err := records.ReadGuestMetadataFile(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil || label.LacksSecrets {
+		return err
+	}
+
+	label.Spec = label.Spec.WithoutSecrets()
+	label.LacksSecrets = true
+	return label.Write(dir)
 }
 
 // unfinishedRestore counts a pending protection as the rest of an instant restore, because the metadata file has no operations.
@@ -159,8 +189,10 @@ func unfinishedRestore(record records.Guest) *records.InstantRestore {
 func (mf *MetadataFile) LabelAsLeft() error {
 	g := mf.guest
 	return g.WithRecordWritesBlocked(func(s state.State) error {
-		label := mf.metadataOf(s, mf.lastMetadata.membership)
-		label.LeftTo = g.OwnerName()
-		return label.Write(g.Layout.State)
+		return mf.access(context.Background(), func() error {
+			label := mf.metadataOf(s, mf.lastMetadata.membership)
+			label.LeftTo = g.OwnerName()
+			return label.Write(g.Layout.State)
+		})
 	})
 }
