@@ -211,6 +211,7 @@ func (t UntrustedImageConverter) CopyToRaw(ctx context.Context, s SourceImage, t
 		err = t.Convert(ctx, s, targetPath, "raw", onProgress)
 	} else if err = t.CopyToRaw(ctx, *s.Backing, targetPath, onProgress); err == nil {
 		err = applyDifferencing(ctx, s, targetPath)
+		err = cmp.Or(err, s.CheckUnchanged())
 	}
 	if err != nil {
 		return err
@@ -219,13 +220,13 @@ func (t UntrustedImageConverter) CopyToRaw(ctx context.Context, s SourceImage, t
 }
 
 // Convert copies an image that QEMU can read to a blank disk that is large enough. It stops before
-// the file system is full, whatever size the image claims to have.
+// the file system is full, whatever size the image claims to have, and fails if the image changes meanwhile.
 func (t UntrustedImageConverter) Convert(ctx context.Context, s SourceImage, targetPath, targetFormat string, onProgress func(fraction float64)) error {
 	access, err := QEMUImg{}.accessFor(ctx, fills(targetPath))
 	if err != nil {
 		return err
 	}
-	return withFreeSpaceReserve(ctx, filepath.Dir(targetPath), func(ctx context.Context) error {
+	err = withFreeSpaceReserve(ctx, filepath.Dir(targetPath), func(ctx context.Context) error {
 		windows, total := s.windows(ctx)
 		if len(windows) == 1 || !utf8.ValidString(targetPath) { // JSON cannot represent a path that is not UTF-8
 			return t.convert(ctx, s, access, qemuName(targetPath), targetFormat, onProgress)
@@ -243,6 +244,10 @@ func (t UntrustedImageConverter) Convert(ctx context.Context, s SourceImage, tar
 		}
 		return nil
 	})
+	if err != nil {
+		return err
+	}
+	return s.CheckUnchanged()
 }
 
 func (t UntrustedImageConverter) convert(ctx context.Context, s SourceImage, access sandbox.Access, target, format string, onProgress func(float64)) error {

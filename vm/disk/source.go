@@ -43,11 +43,6 @@ func StatSourceDevice(path string) (SourceImageFile, error) {
 // IsDevice reports whether f is a block device.
 func (f SourceImageFile) IsDevice() bool { return f.Info.Mode().Type() == os.ModeDevice }
 
-// CheckUnchanged fails if something has written to f since it was found.
-func (f SourceImageFile) CheckUnchanged() error {
-	return f.WithReader(func(*io.SectionReader) error { return nil })
-}
-
 // StatSourceImageFile returns the regular file at path.
 func StatSourceImageFile(path string) (SourceImageFile, error) {
 	info, err := os.Stat(path) // opening a pipe would block
@@ -117,10 +112,18 @@ type SourceImage struct {
 
 // Files returns the paths of all files that a copy reads, the image itself first.
 func (s SourceImage) Files() (paths []string) {
+	for _, f := range s.files() {
+		paths = append(paths, f.Path)
+	}
+	return paths
+}
+
+func (s SourceImage) files() (files []SourceImageFile) {
 	seen := map[string]bool{}
 	add := func(f SourceImageFile) {
 		if !seen[f.Path] {
-			seen[f.Path], paths = true, append(paths, f.Path)
+			seen[f.Path] = true
+			files = append(files, f)
 		}
 	}
 	for layer := &s; layer != nil; layer = layer.Backing {
@@ -129,7 +132,18 @@ func (s SourceImage) Files() (paths []string) {
 			add(e.SourceImageFile)
 		}
 	}
-	return paths
+	return files
+}
+
+// CheckUnchanged fails if something has written to a file of s since it was found.
+func (s SourceImage) CheckUnchanged() error {
+	for _, f := range s.files() {
+		err := f.WithReader(func(*io.SectionReader) error { return nil })
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // graph is the block graph of a SourceImage for one qemu-img run: a json: filename and the open files

@@ -166,9 +166,6 @@ func (c *importJob) copyDisks(ctx context.Context, l vm.Layout) error {
 		if err := (disk.UntrustedImageConverter{Path: c.hardware.Host.QEMUImg}).CopyToRaw(ctx, source, to, report); err != nil {
 			return fmt.Errorf("copy disk %s: %w", d.File, err)
 		}
-		if err := source.CheckUnchanged(); err != nil {
-			return err
-		}
 		before += size
 	}
 	return nil
