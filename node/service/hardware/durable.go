@@ -9,7 +9,7 @@ import (
 	"vmctl/vm/specs"
 )
 
-// WithDurableIfPossible completes a spec with protection resume that release 0.5.0 has stored, in a record or in a backup.
+// WithDurableIfPossible completes a spec with protection resume that release 0.5.0 has stored, or that `migrate --protect` has chosen.
 // Such a guest must keep working, so one that cannot be durable gets a warning instead of a refusal.
 func (s *Service) WithDurableIfPossible(spec specs.Spec) (_ specs.Spec, warnings []string) {
 	if !spec.Protection.LacksDurableSetting() {

@@ -44,7 +44,8 @@ func (j *migrationJob) storeMigration(ctx context.Context, kind migrate.Kind) er
 			return err
 		}
 	}
-	now, withCheckpoints := g.State(), j.migrationSpec()
+	now := g.State()
+	withCheckpoints, _ := j.migrationSpec() // Check has reported the warnings
 	if now.Removed() {
 		return migrate.GuestRemovedError(j.status.VM)
 	}
@@ -93,13 +94,18 @@ func (j *migrationJob) reserveOffline(record *records.Migration) error {
 }
 
 // migrationSpec returns the guest's spec during the migration, with checkpoints enabled.
-func (j *migrationJob) migrationSpec() specs.Spec {
+func (j *migrationJob) migrationSpec() (_ specs.Spec, warnings []string) {
 	spec := j.guest.Spec()
-	if !spec.Protection.ResumesOnFailover() {
-		spec.Protection.Level = specs.ProtectResume
-		spec = spec.WithDefaults(j.hardware.Host)
+	if spec.Protection.ResumesOnFailover() {
+		return spec, nil
 	}
-	return spec
+
+	spec.Protection.Level = specs.ProtectResume
+	spec = spec.WithDefaults(j.hardware.Host)
+	if j.options.Protect { // the guest keeps this level, so a failover may resume these checkpoints
+		return j.hardware.WithDurableIfPossible(spec)
+	}
+	return spec, nil
 }
 
 // CheckCapacity returns an error if the destination cannot provide the capacity that it reserved
@@ -115,7 +121,8 @@ func (j *migrationJob) CheckCapacity(ctx context.Context) error {
 	if !j.guest.IsRunning() {
 		return nil
 	}
-	if _, err := j.capacity.Input().CheckFailoverCapacity("migrate", j.migrationSpec(), j.options.Force); err != nil {
+	spec, _ := j.migrationSpec()
+	if _, err := j.capacity.Input().CheckFailoverCapacity("migrate", spec, j.options.Force); err != nil {
 		return errors.New(migrationFailureReason(j.status.VM, j.Node, err))
 	}
 	return nil
@@ -140,11 +147,13 @@ func (j *migrationJob) Check(ctx context.Context) (warnings []string, _ error) {
 			WithHint("Stop the guest, and migrate it without --protect.")
 	}
 
+	withCheckpoints, notDurable := j.migrationSpec()
 	mv := move{
-		spec: j.migrationSpec(), keepsMemory: true, checkCopy: j.checkCopy,
+		spec: withCheckpoints, keepsMemory: true, checkCopy: j.checkCopy,
 		isDryRun: options.DryRun, isForced: options.Force, isUrgent: j.isUrgent,
 	}
 	warnings, err := j.admitMove(ctx, j.guest, mv)
+	warnings = append(warnings, notDurable...)
 
 	if now.IsRunning() && slices.ContainsFunc(spec.NICs, func(n specs.NIC) bool { return n.Type == specs.NICUser }) {
 		warnings = append(warnings,
