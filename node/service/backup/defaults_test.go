@@ -215,6 +215,24 @@ func withForeignBackup(t *testing.T, test func(t *testing.T, s *agenttest.Site, 
 	})
 }
 
+func TestRestoreUnderAnotherNameWarnsOfTheAddressesInside(t *testing.T) {
+	for _, flag := range []string{"--start", "--instant"} {
+		t.Run(flag, func(t *testing.T) {
+			agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+				_, err := backupsOf(s.A).AddPlace(t.Context(), api.BackupTargetOptions{Name: "nas", URL: "dir:" + t.TempDir()})
+				s.Must(err)
+				clitest.MustRun(s.A, "vmctl vm create web --memory 64M --protection none --nic bridge=br0 --start")
+				clitest.MustRun(s.A, "vmctl backup run web")
+
+				said := clitest.MustRun(s.A, "vmctl backup restore web --as copy "+flag)
+				if !strings.Contains(said, "any static address inside copy are those of web") {
+					t.Errorf("the restore says only: %s", said)
+				}
+			})
+		})
+	}
+}
+
 // The site fails a test in which a guest runs twice.
 func TestRestoreStartsNoTwin(t *testing.T) {
 	withForeignBackup(t, func(t *testing.T, s *agenttest.Site, outsider *agenttest.Agent, id string) {

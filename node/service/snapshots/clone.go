@@ -147,7 +147,7 @@ func (c *Cloner) finishClone(ctx context.Context, op *guest.Creation, v api.VM, 
 	return work, nil
 }
 
-// withCloneNetwork gives a clone the requested addresses, and filters that suit them.
+// withCloneNetwork gives a clone the requested addresses, and filters that suit them. It warns of what the clone shares with its original.
 func withCloneNetwork(clone, original specs.Spec, options api.CloneOptions) (_ specs.Spec, warnings []string, err error) {
 	clone, err = withCloneAddresses(clone, original, options)
 	if err != nil {
@@ -162,7 +162,7 @@ func withCloneNetwork(clone, original specs.Spec, options api.CloneOptions) (_ s
 		}
 	}
 	clone, unfiltered := withCloneFilters(clone, options.IP)
-	return clone, append(warnings, unfiltered...), nil
+	return clone, slices.Concat(warnings, unfiltered, identityWarnings(original, options)), nil
 }
 
 // withCloneAddresses gives a clone the requested addresses. It inherits the original's DNS servers, and the

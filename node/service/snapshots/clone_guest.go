@@ -46,7 +46,6 @@ func (c *Cloner) CloneGuest(ctx context.Context, guestName string, options api.C
 		work, err = c.cloneGuest(ctx, op, g, options, progress)
 		return err
 	})
-	work.Warnings = append(work.Warnings, identityWarnings(g.Spec(), options)...)
 	return work, err
 }
 

@@ -318,13 +318,16 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, op *guest.Creation
 		return v, err
 	}
 	spec = unprotected(spec)
-	var unfiltered []string
+	var warnings []string
 	if sameIdentity {
 		spec.NICs, spec.CloudInit, spec.Devices = snap.Spec.NICs, snap.Spec.CloudInit, snap.Spec.Devices
 		spec.Template = snap.Spec.Template
 		spec.Locked = snap.Spec.Locked
 	} else {
-		spec, unfiltered = withCloneFilters(spec, nil)
+		spec, warnings, err = withCloneNetwork(spec, snap.Spec, api.CloneOptions{Name: op.Params.Name})
+		if err != nil {
+			return v, err
+		}
 	}
 	if sameIdentity {
 		spec.UUID, err = c.chooseUUID(op, snap.Record, uuidFree)
@@ -351,7 +354,7 @@ func (c *Cloner) CreateForInstantRestore(ctx context.Context, op *guest.Creation
 		c.adoptDiskIDs(v.UUID, snap.Record)
 	}
 
-	v.Warnings = append(v.Warnings, unfiltered...)
+	v.Warnings = append(v.Warnings, warnings...)
 	if sameIdentity {
 		v.Warnings = append(v.Warnings, userFileWarnings(snap.Spec)...)
 	}

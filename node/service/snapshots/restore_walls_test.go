@@ -159,3 +159,13 @@ func TestResumingOnAnotherVLANIsAnnounced(t *testing.T) {
 		}
 	})
 }
+
+func TestCloneOfASnapshotWarnsOfTheAddressesInside(t *testing.T) {
+	withWalledGuest(t, func(t *testing.T, s *agenttest.Site) {
+		work, err := s.A.Client.CloneSnapshot(t.Context(), "db", "first", api.CloneOptions{Name: "copy"}, agenttest.IgnoreProgress)
+		s.Must(err)
+		if !strings.Contains(strings.Join(work.Warnings, "\n"), "any static address inside copy are those of db") {
+			t.Errorf("the warnings are %q", work.Warnings)
+		}
+	})
+}
