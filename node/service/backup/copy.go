@@ -130,7 +130,7 @@ func (ts *Targets) verifyInTarget(ctx context.Context, found storedBackup, progr
 		return "", err
 	}
 	reason, _, _ := strings.Cut(err.Error(), "\n")
-	return fmt.Sprintf("%s%s, which `vmctl backup check %[2]s --read-data` may repair: %s", damagedPrefix, found.target.Name, reason), nil
+	return fmt.Sprintf("%starget %s, which `vmctl backup check %[2]s --read-data` may repair: %s", damagedPrefix, found.target.Name, reason), nil
 }
 
 // stallTimeout is how long a copy may make no progress before it is aborted and retried. It must exceed the time that a

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -63,7 +64,7 @@ func TestRestoreTestReadsTarget(t *testing.T) {
 	b.expectBackup("nas", snap, disk) // also loads its blocks into the cache
 	b.Must(os.RemoveAll(filepath.Join(dir, "packs")))
 	work, err := b.TestBackup(t.Context(), "web", api.BackupTestOptions{Place: "nas", Force: true}, ignoreWork)
-	if err != nil || !strings.Contains(work.Trial.Failed, "damaged in place nas") {
+	if err != nil || !strings.Contains(work.Trial.Failed, "damaged in target nas") {
 		t.Fatalf("%+v, %v", work.Trial, err)
 	}
 	if left, err := b.catalog.goodBackups(both); err != nil || len(left) != 1 || left[0].target.Name != "usb" {
@@ -103,6 +104,33 @@ func TestWeeklyRestoreTest(t *testing.T) {
 		}
 		if tested != round.tested {
 			t.Errorf("after %v: tested %q, want %q", round.after, tested, round.tested)
+		}
+	}
+}
+
+func TestRestoreTestThatCannotRunIsReportedWeekly(t *testing.T) {
+	b := newFixture(t)
+	b.addDirectoryTarget("nas")
+	b.backup("nas", b.snapshot("large", "first", snapshotstest.RandomBytes(1, 1<<16), func(r *snapshot.Record) { r.Bytes = 1 << 60 }))
+	console := b.AddGuest("large").Layout.SerialLogPath()
+	b.Must(os.MkdirAll(filepath.Dir(console), 0o700))
+	b.Must(os.WriteFile(console, []byte(snapshots.LoginPrompt), 0o600))
+
+	began := time.Now()
+	for day := range 16 {
+		b.testNextDue(t.Context(), began.Add(time.Duration(day)*24*time.Hour))
+		b.Events.Journal.Flush()
+		logged, err := b.Events.Journal.EventsAfter(0)
+		b.Must(err)
+
+		reports := slices.DeleteFunc(logged, func(e api.Event) bool { return e.Kind != "backup-untested" })
+		if len(reports) != day/7 {
+			t.Fatalf("on day %d, the reports are %+v", day, reports)
+		}
+		for _, report := range reports {
+			if !strings.Contains(report.Message, "of disk space") {
+				t.Fatalf("%q gives no reason", report.Message)
+			}
 		}
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -39,7 +41,8 @@ type Tester struct {
 	budget   *host.CheckpointRAMBudget
 	jobs     *api.JobList
 
-	testGuestMu sync.Mutex // held while the temporary guest of a restore test exists
+	testGuestMu sync.Mutex           // held while the temporary guest of a restore test exists
+	postponed   map[string]time.Time // by RestoreTestKey: since when a due test has failed to run unreported; owned by Run
 }
 
 // NewTester returns a Tester.
@@ -48,7 +51,7 @@ func NewTester(targets *Targets, restorer *snapshots.Restorer, cloner *snapshots
 ) *Tester {
 	return &Tester{
 		Base: targets.Base, catalog: targets.catalog, targets: targets, restorer: restorer, cloner: cloner, power: power, remover: remover,
-		budget: budget, jobs: jobs,
+		budget: budget, jobs: jobs, postponed: map[string]time.Time{},
 	}
 }
 
@@ -135,7 +138,7 @@ func (rt *Tester) TestBackup(ctx context.Context, guestName string, o api.Backup
 // damagedPrefix starts the failure reason of a restore test that found damaged data in one target,
 // as opposed to a guest that did not boot. isDamaged looks for it in stored results, so the text
 // must not change.
-const damagedPrefix = "it is damaged in place "
+const damagedPrefix = "it is damaged in "
 
 func isDamaged(t *records.RestoreTest) bool { return strings.HasPrefix(t.Failed, damagedPrefix) }
 
@@ -311,7 +314,11 @@ func (rt *Tester) testNextDue(ctx context.Context, now time.Time) {
 		rt.Log.Warn("cannot read which backups were tested", "error", err)
 		return
 	}
-	for _, r := range dueForTest(rows, now) {
+	due := dueForTest(rows, now)
+	maps.DeleteFunc(rt.postponed, func(key string, _ time.Time) bool {
+		return !slices.ContainsFunc(due, func(r records.BackupStatus) bool { return records.RestoreTestKey(r.VM, r.Target) == key })
+	})
+	for _, r := range due {
 		g := rt.Guests.Get(r.VM)
 		if g == nil || !g.IsOwner() || !snapshots.HasBooted(g, snapshots.LoginPrompt) { // without a login prompt or guest agent, a test could not detect the boot
 			continue
@@ -324,7 +331,23 @@ func (rt *Tester) testNextDue(ctx context.Context, now time.Time) {
 		if err == nil || ctx.Err() != nil {
 			return // at most one test per call
 		}
-		rt.Log.Info("restore test postponed", "vm", g.Name(), "target", r.Target, "reason", err)
+		rt.notePostponed(r, g.Name(), now, err)
+	}
+}
+
+// notePostponed reports each whole interval in which a due test could not run. A shorter delay is usual, as for a rotating disk.
+func (rt *Tester) notePostponed(r records.BackupStatus, name string, now time.Time, why error) {
+	rt.Log.Info("restore test postponed", "vm", name, "target", r.Target, "reason", why)
+	key := records.RestoreTestKey(r.VM, r.Target)
+	since, isKnown := rt.postponed[key]
+	if isKnown && now.Sub(since) < restoreTestInterval {
+		return
+	}
+
+	rt.postponed[key] = now
+	if isKnown {
+		text := fmt.Sprintf("the restore test of %s in target %s has been unable to run for a week: %s", name, r.Target, oneLine(why))
+		rt.Journal.Record(events.Warning, "backup-untested", name, text, "uuid", r.VM)
 	}
 }
 

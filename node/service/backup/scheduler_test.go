@@ -124,8 +124,8 @@ func TestAlarms(t *testing.T) {
 	expectAlarms("the backup does not start", 13*time.Hour, "web/backup-does-not-start")
 	b.Must(b.catalog.recordTest(records.RestoreTest{VM: g.ID, Target: "usb", Time: began.Add(time.Hour)}))
 	expectAlarms("a later one does", 13*time.Hour)
-	b.Must(b.catalog.recordTest(records.RestoreTest{VM: g.ID, Target: "nas", Time: began, Failed: damagedPrefix + "nas"}))
-	expectAlarms("it is damaged in the first place", 13*time.Hour, "web/backup-does-not-start")
+	b.Must(b.catalog.recordTest(records.RestoreTest{VM: g.ID, Target: "nas", Time: began, Failed: "it is damaged in place nas"}))
+	expectAlarms("it is damaged in the first target, as 0.5.0 has recorded", 13*time.Hour, "web/backup-does-not-start")
 	b.Must(b.catalog.recordTest(records.RestoreTest{VM: g.ID, Target: "nas", Captured: began, Time: began}))
 	expectAlarms("it is whole there", 13*time.Hour)
 	older := records.RestoreTest{VM: g.ID, Target: "usb", Captured: began.Add(-time.Hour), Time: began.Add(time.Hour), Failed: "it is silent"}
