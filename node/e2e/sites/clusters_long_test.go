@@ -114,22 +114,15 @@ func TestSharedStorage(t *testing.T) {
 	w.awaitGuest(w.A, till, lab.ReplicaSynced)
 	w.run(w.A, "migrate", till)
 
-	last := ""
-	for _, text := range []string{"first-run", "second-run"} {
-		w.write(w.B, text)
-		w.run(w.B, "vm", "kill", till)
-		if w.sendNow(w.B).Point == last {
-			t.Fatal("the guest has run, and has no new point")
-		}
-		w.await(func() error {
-			before := last
-			if last = w.sendNow(w.B).Point; last != before {
-				return fmt.Errorf("the stopped guest was read again, for point %s", last)
-			}
-			return nil
-		})
-		w.run(w.B, "vm", "start", till)
+	// Only a read shows an edit of an RBD image, so the copy of a stopped guest gets newer only with a point.
+	w.write(w.B, "first-run")
+	w.run(w.B, "vm", "kill", till)
+	stopped := w.sendNow(w.B)
+	if next := w.awaitCopySince(w.B, till, time.Now()); next.Point == stopped.Point {
+		t.Errorf("point %s counts as a copy from %v, although the disk was not read again", next.Point, next.Time)
 	}
+
+	w.run(w.B, "vm", "start", till)
 	w.write(w.B, "in-ceph")
 	former := w.awaitGuest(w.B, till, isStreamed).Disks[0].Path
 	w.moveToHQ()
