@@ -137,7 +137,8 @@ func backupPruneCommand() *cli.Command {
 	return &cli.Command{
 		Name: "prune", Usage: "remove old backups from a target and free their space", ArgsUsage: "TARGET",
 		Description: "Without --keep flags, the retention of each guest's schedule applies, and guests without a\n" +
-			"schedule keep all their backups. A guest's newest good backup is never removed.\n" +
+			"schedule keep all their backups. With them, backups that have a description or whose guest is\n" +
+			"deleted are removed too. A guest's newest good backup is never removed.\n" +
 			"Backups from other clusters are removed only if --origin selects them.",
 		Flags: append(retentionFlags(),
 			&cli.StringFlag{Name: "vm", Usage: "prune only the backups of `VM`"},

@@ -19,13 +19,13 @@ func growthCommands() []*cli.Command {
 		{
 			Name: "grow", Usage: "turn a pair into a cluster that up to 16 nodes can join",
 			Description: "Guests keep running. The nodes run an embedded etcd, on the 4th and 5th port after their own.\n" +
-				"No failover depends on it. Afterwards, an older vmctl does not open the nodes' databases.",
+				"No failover depends on it.",
 			Flags: etcdFlags(), Action: clusterGrow,
 		},
 		{
 			Name: "set", Usage: "change the settings of a grown cluster",
 			Flags: []cli.Flag{&cli.StringFlag{
-				Name: "reprotect-after", Usage: "give a guest a new replica when its replica's node has been unreachable for `TIME`; at first 5m",
+				Name: "reprotect-after", Usage: "give a guest a new replica when its partner has been unreachable for `TIME`; at first 5m",
 			}},
 			Action: clusterSet,
 		},
@@ -171,5 +171,5 @@ func printGrown(w io.Writer, cluster api.Cluster) {
 		where += "; " + cluster.Etcd.Problem
 	}
 	delay := time.Duration(cluster.ReprotectAfterSeconds * float64(time.Second))
-	fmt.Fprintf(w, "\netcd runs %s\na guest gets a new replica when its replica's node has been unreachable for %v\n", where, delay)
+	fmt.Fprintf(w, "\netcd runs %s\na guest gets a new replica when its partner has been unreachable for %v\n", where, delay)
 }

@@ -18,10 +18,10 @@ func migrateCommand() *cli.Command {
 		Name: "migrate", Usage: "live-migrate a guest to another node", ArgsUsage: "VM",
 		Description: "The guest keeps running, with its memory, disks and network identity. If anything fails before\n" +
 			"the switchover, or you press Ctrl-C, the guest stays where it is. An unprotected guest takes\n" +
-			"its disks and snapshots along. A stopped guest is migrated without being started.\n\n" +
+			"its disks along; its snapshots are copied. A stopped guest is migrated without being started.\n\n" +
 			"With --output json, progress and result are printed as one JSON object per line.",
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "to", Usage: "migrate to `NODE`; default: the node of the replica, or the best one"},
+			&cli.StringFlag{Name: "to", Usage: "migrate to `NODE`; default: the guest's partner, or the best node"},
 			&cli.BoolFlag{
 				Name: "dry-run", Usage: "check whether the guest can be migrated and list all obstacles, without migrating", DisableDefaultText: true,
 			},
@@ -38,7 +38,7 @@ func migrateCommand() *cli.Command {
 			},
 			&cli.StringFlag{Name: "max-bandwidth", Usage: "limit the transfer of disks and memory to `SIZE` per second; default: no limit"},
 			&cli.StringFlag{Name: "timeout", Usage: "cancel the migration if the copy takes longer than `TIME`; default: no limit"},
-			forceFlag("skip the checks of capacity, host labels and networks, and the verification after a crash"),
+			forceFlag("skip the checks of free memory, host labels and networks, and the verification after a crash"),
 		},
 		Action: migrateGuest,
 	}

@@ -29,7 +29,7 @@ func vmCommand() *cli.Command {
 		vmVerbCommand(api.Pause, "pause a guest; it stays in memory"),
 		vmVerbCommand(api.Unpause, "resume a paused guest"),
 		&cli.Command{
-			Name: "rm", Usage: "remove a stopped guest with its disks and its replica", ArgsUsage: "NAME",
+			Name: "rm", Usage: "remove a stopped guest with its disks, its replica and its diverged disks", ArgsUsage: "NAME",
 			Flags:  []cli.Flag{forceFlag("stop the guest, ignore an unreachable partner, and delete disks that changed after it left this site")},
 			Action: vmRemove,
 		},

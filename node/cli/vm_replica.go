@@ -19,13 +19,14 @@ func vmDivergedCommand() *cli.Command {
 		Description: "When a failed host returns after a failover, it keeps the guest's disks as it last wrote them.\n" +
 			"These diverged disks may contain writes that the new owner never received. If the REPLICA column\n" +
 			"shows \"complete\", these are only the writes made after the last checkpoint. If it shows\n" +
-			"\"overwritten\", they are the replica as it was before it followed an edit or a verification.\n\n" +
+			"\"overwritten\", they are the replica as it was before it followed an edit, a verification or a crash.\n\n" +
 			"Raw disks are reused in place as the new replica, and only the differing blocks are kept.\n" +
 			"--export rebuilds full images from these blocks, on the node that holds them. Unless they are\n" +
 			"the only copy of some writes, they stay exact only up to a size, and until the guest runs there.\n\n" +
-			"Once the guest's replica is complete again, vmctl removes all but the two newest copies\n(kept-copies in the config file). " +
-			"Copies whose REPLICA was not complete stay until you\n" +
-			"remove them, unless kept-for is set. Each removal is recorded in the event log.",
+			"Once the guest's replica is complete again, vmctl keeps the diverged disks of the two newest\n" +
+			"epochs (kept-copies in the config file). Those that `vmctl status` lists may be the only copy\n" +
+			"of some writes, and stay until you remove them, unless kept-for is set. Each removal is\n" +
+			"recorded in the event log.",
 		Flags: []cli.Flag{
 			&cli.Uint64Flag{Name: "export", Usage: "export the disks of `EPOCH` as raw images", DefaultText: "none"},
 			&cli.StringFlag{Name: "to", Usage: "write the exported images to `DIRECTORY`", Value: "."},

@@ -221,7 +221,7 @@ func (all *Operations) Abandon(id string) (found bool, _ error) {
 	for _, holder := range all.activity().Holders {
 		if holder.ID == id && holder.Kind == operation.MoveReplica {
 			return true, refuse(g, "cancel the move of the replica of", "vmctl would begin it again").
-				WithHint("Name the replica's node with `vmctl vm set %s --replica-on NODE`.", g.Name())
+				WithHint("Name its partner with `vmctl vm set %s --replica-on NODE`.", g.Name())
 		}
 		if holder.ID != id || !holder.IsUnattended {
 			continue

@@ -107,7 +107,7 @@ func (t emitter) node(s api.Status) {
 	t.gauge("build_info", "Agent version, QEMU version and accelerator. Always 1.", 1,
 		labels{{"version", s.Node.Version}, {"qemu", s.Node.QEMU}, {"accel", s.Node.Accel}})
 	t.gauge("start_time_seconds", "Start time of the agent, as a Unix timestamp.", float64(s.Node.Started.Unix()))
-	t.gauge("maintenance", "Whether the node is in maintenance mode, in which no guests fail over to it.", boolValue(s.Node.Maintenance))
+	t.gauge("maintenance", "Whether the node is in maintenance mode, in which it takes guests only in a failover.", boolValue(s.Node.Maintenance))
 	for _, a := range s.Node.Alarms {
 		t.gauge("alarm_start_time_seconds", "Time at which an active alarm was raised, as a Unix timestamp.",
 			float64(a.Since.Unix()), labels{{"kind", a.Kind}, {"vm", a.VM}})

@@ -33,7 +33,7 @@ func runIdle(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		names := []string{"agent of the owner", "agent of the peer", "witness", "guard"}
+		names := []string{"agent of the owner", "agent of the partner", "witness", "guard"}
 		pids := []int{t.Owner.AgentProcess().Pid, t.Peer.AgentProcess().Pid, t.Witness.AgentProcess().Pid, guard}
 		before := make([]testbed.Usage, len(pids))
 		for i, pid := range pids {

@@ -55,10 +55,10 @@ func (l *Ledger) CompareWithReplica(report *ReplicaResyncState, noLostWrites boo
 
 func (l *Ledger) match(r *ReplicaResyncState, noLostWrites bool) (m ReplicaComparison) {
 	if r == nil {
-		return ReplicaComparison{FullResyncReason: "the replica's host runs a version without disk generations"}
+		return ReplicaComparison{FullResyncReason: "the partner runs a version without disk generations"}
 	}
 	if m.FullResyncReason = l.Reason; m.FullResyncReason == "" && r.Reason != "" {
-		m.FullResyncReason = "on the replica's host, " + r.Reason
+		m.FullResyncReason = "on the partner, " + r.Reason
 	}
 	theirs, theirsErr := r.OutOfSync.Decode()
 	unconfirmed, unconfirmedErr := r.Unconfirmed.Decode()

@@ -120,7 +120,7 @@ func TestResyncSizeAfterEachEvent(t *testing.T) {
 		{"exit with an unmirrored write", func(o, _ *testCopy) { must(t, o.RecordQEMUExit(true)) }, ExtentSize, ""},
 		{"growth", func(o, r *testCopy) { shutDown(o, r); o.size, r.size = 2*testSize, 2*testSize }, testSize, ""},
 		{"edit of the disk", func(o, r *testCopy) { shutDown(o, r); o.edit() }, testSize, "modified outside"},
-		{"edit of the replica", func(o, r *testCopy) { shutDown(o, r); r.edit() }, testSize, "on the replica's host, the file of disk d was modified"},
+		{"edit of the replica", func(o, r *testCopy) { shutDown(o, r); r.edit() }, testSize, "on the partner, the file of disk d was modified"},
 		{"edit by vmctl", func(o, r *testCopy) { shutDown(o, r); o.edit(); must(t, o.UpdateImageFingerprint("d")) }, 0, ""},
 		{"edit after a power cut", func(o, _ *testCopy) {
 			for o.opts.BootID, o.opts.BootTime = "2", time.Now(); statSeal(o.file("d")).Changed < o.opts.BootTime.UnixNano(); {

@@ -130,7 +130,7 @@ func (r *Replicator) degrade(ctx context.Context) error {
 	defer cancel()
 	began := time.Now()
 	if err := r.opts.MarkReplicaOutdated(ctx); err != nil {
-		r.log.Error("lost the replica's host and cannot mark the replica outdated; guest writes are blocked", "error", err)
+		r.log.Error("lost the partner and cannot mark the replica outdated; guest writes are blocked", "error", err)
 		return err
 	}
 	r.log.Warn("replica is outdated; the guest continues without replication", "took", time.Since(began))

@@ -24,9 +24,9 @@ var (
 	// errReplaced ends a link when a newer one is attached.
 	errReplaced = errors.New("link was replaced by a newer one")
 	// ErrPeerTimeout ends a link whose peer does not reply in time.
-	ErrPeerTimeout = errors.New("the replica's host does not answer")
+	ErrPeerTimeout = errors.New("the partner does not answer")
 	// errPeer ends a link when the peer reports a failure or rejects the stream.
-	errPeer = errors.New("the replica's host reports a failure")
+	errPeer = errors.New("the partner reports a failure")
 	// errFullResync refuses a link to a replica that is eligible for failover, although it may lack any write.
 	errFullResync = errors.New("the replica needs a full resync")
 	// errOptions means that the Options are invalid.

@@ -13,7 +13,7 @@ func (l *link) receiveLoop() error {
 	for {
 		kind, body, err := l.stream.Receive()
 		if err != nil {
-			return fmt.Errorf("receive from the replica's host: %w", err)
+			return fmt.Errorf("receive from the partner: %w", err)
 		}
 		if err := l.handleMessage(kind, body); err != nil {
 			return err
@@ -60,7 +60,7 @@ func (l *link) handleMessage(kind wire.FrameKind, body []byte) error {
 		}
 		return fmt.Errorf("%w: %s", errPeer, failure.Text)
 	}
-	return fmt.Errorf("%w: kind %d from the replica's host", errMessage, kind)
+	return fmt.Errorf("%w: kind %d from the partner", errMessage, kind)
 }
 
 // handleAck completes the writes and flushes that wait for an ack.

@@ -52,7 +52,7 @@ func (l *link) sendMerged(batch []frame) error {
 func (l *link) sendAll(batch []frame) error {
 	for i, f := range batch {
 		if err := l.stream.Send(f.kind, f.body); err != nil {
-			return fmt.Errorf("send to the replica's host: %w", err)
+			return fmt.Errorf("send to the partner: %w", err)
 		}
 		batch[i] = frame{}
 	}

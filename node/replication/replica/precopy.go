@@ -36,7 +36,7 @@ func (s *Sender) CheckPeerHasSpaceForRAM(ctx context.Context, replicaOutdated bo
 	}
 	s.wantFull = false // a full image does not fit, but a delta may once the guest dirties less memory
 	if s.peerHasStalePrecopy {
-		return fmt.Errorf("%w: a delta has outgrown the guest's memory, and the replica's host has %d of the %d MiB for a full image",
+		return fmt.Errorf("%w: a delta has outgrown the guest's memory, and the partner has %d of the %d MiB for a full image",
 			errNoMemory, s.peerSpace>>20, size>>20)
 	}
 	sequence, err := s.NextSequence()
