@@ -127,6 +127,9 @@ func (p *pair) protect(ctx context.Context, level string, flags ...string) error
 			c.connInfo += postgres.Keepalives
 		}
 	}
+	if level == "resume" { // package durable measures the default
+		flags = append(flags, "--durable=false")
+	}
 	return p.Protect(ctx, level, flags...)
 }
 
