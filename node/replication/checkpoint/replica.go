@@ -466,7 +466,12 @@ func (r *Replica) NewestMarker() (sequence uint64) {
 
 // HasWritesAfter reports whether resuming a checkpoint may undo writes. Call it after Promote, which ends them.
 func (r *Replica) HasWritesAfter(sequence uint64) bool {
-	return !(*replicaDisks)(r).areAtMarker(sequence)
+	for _, disk := range r.disks {
+		if !disk.IsUnwrittenSince(sequence) {
+			return true
+		}
+	}
+	return false
 }
 
 // IsReceivingMigrationRounds reports, without blocking, whether the newest checkpoint that has begun to arrive is

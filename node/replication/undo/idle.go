@@ -13,8 +13,11 @@ import (
 // isUnwritten reports whether the disk has a marker, and no write since its newest segment began. d.mu must be held.
 func (d *Disk) isUnwritten() bool {
 	last := d.current()
-	return last != nil && last.end == headerSize && last.damage == nil
+	return last != nil && last.isEmpty()
 }
+
+// isEmpty reports whether the segment proves that nothing was written while it was the newest.
+func (s *segment) isEmpty() bool { return s.end == headerSize && s.damage == nil }
 
 // newestMarker returns the newest marker of a disk that has one. d.mu must be held.
 func (d *Disk) newestMarker() uint64 {

@@ -42,6 +42,25 @@ func (d *Disk) IsAtRollbackMarker(marker uint64) bool {
 	return d.isAt(marker)
 }
 
+// IsUnwrittenSince reports whether the disk has the marker, and nothing was written since. Newer markers may follow it.
+func (d *Disk) IsUnwrittenSince(marker uint64) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if slices.Contains(d.idleMarkers, marker) {
+		return d.isUnwritten()
+	}
+
+	for _, s := range slices.Backward(d.segments) {
+		if !s.isEmpty() {
+			return false
+		}
+		if s.sequence == marker {
+			return true
+		}
+	}
+	return false
+}
+
 func (d *Disk) isAt(marker uint64) bool {
 	return d.isUnwritten() && d.newestMarker() == marker
 }
