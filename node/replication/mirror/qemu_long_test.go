@@ -7,10 +7,11 @@ import (
 	"math/rand/v2"
 	"os"
 	"testing"
+	"time"
 )
 
 func TestQemuLinkCutAndReattached(t *testing.T) {
-	p := startProtected(t)
+	p := startProtected(t, time.Second)
 	random := rand.New(rand.NewPCG(1, 1))
 	c := p.attach()
 	p.writeRandom(random, 20) // during the initial sync

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -126,24 +127,38 @@ func (m *machine) writeRandom(random *rand.Rand, times int) {
 
 var eventually = waittest.Poller{Interval: 2 * time.Millisecond, Timeout: 20 * time.Second}.Until
 
-// testAckTimeout is how long a write waits for a silent peer. A faster write did not wait for the
-// timeout.
-const testAckTimeout = time.Second
+// noAckTimeout is longer than the monitor waits for a reply. A write that waits for a timeout then fails
+// the test, and a slow drive does not.
+const noAckTimeout = time.Hour
 
 // protected is a machine with a Replicator and a Receiver.
 type protected struct {
 	*machine
-	owner    *Replicator
-	receiver *Receiver
-	replica  *undo.Disk
-	socket   string
-	allow    atomic.Bool // whether MarkReplicaOutdated succeeds
-	degraded atomic.Int32
+	owner      *Replicator
+	receiver   *Receiver
+	replica    *undo.Disk
+	socket     string
+	ackTimeout time.Duration
+	allow      atomic.Bool // whether MarkReplicaOutdated succeeds
+	degraded   atomic.Int32
+	readGate   sync.RWMutex // while it is locked, a resync cannot begin a read of the live disk
 }
 
-func startProtected(t *testing.T) *protected {
+// gatedDisk is QEMU's export of the live disk, whose reads a test can hold up.
+type gatedDisk struct {
+	*nbd.Client
+	gate *sync.RWMutex
+}
+
+func (d gatedDisk) ReadAt(buf []byte, off int64) (int, error) {
+	d.gate.RLock()
+	defer d.gate.RUnlock()
+	return d.Client.ReadAt(buf, off)
+}
+
+func startProtected(t *testing.T, ackTimeout time.Duration) *protected {
 	t.Helper()
-	p := &protected{machine: startQemu(t), socket: filepath.Join(t.TempDir(), "repl")}
+	p := &protected{machine: startQemu(t), socket: filepath.Join(t.TempDir(), "repl"), ackTimeout: ackTimeout}
 	var err error
 	p.replica, err = undo.Open(filepath.Join(t.TempDir(), "replica"), qemuDisk)
 	must(t, err)
@@ -160,9 +175,10 @@ func (p *protected) serve() (stop func()) {
 	p.t.Helper()
 	var err error
 	p.owner, err = New(Options{
-		Guest: "g", AckTimeout: testAckTimeout,
+		Guest: "g", AckTimeout: p.ackTimeout,
 		Disks: []Disk{{Name: "d0", Size: qemuDisk, Socket: p.socket, OpenLiveDisk: func(ctx context.Context) (LiveDiskReader, error) {
-			return nbd.Dial(ctx, p.export(), "d0")
+			client, err := nbd.Dial(ctx, p.export(), "d0")
+			return gatedDisk{client, &p.readGate}, err
 		}}},
 		MarkReplicaInSync: func(context.Context) error { return nil },
 		MarkReplicaOutdated: func(context.Context) error {
@@ -230,7 +246,7 @@ func (p *protected) mustBeSame() {
 }
 
 func TestQemuSilentPeer(t *testing.T) {
-	p := startProtected(t)
+	p := startProtected(t, time.Second)
 	c := p.attach()
 	p.waitInSync()
 	p.allow.Store(false)
@@ -239,14 +255,12 @@ func TestQemuSilentPeer(t *testing.T) {
 	timer := time.AfterFunc(1200*time.Millisecond, func() { p.allow.Store(true) })
 	defer timer.Stop()
 	p.io("write -P 7 1M 64k")
-	if took := time.Since(began); took < 1200*time.Millisecond || took > 4*time.Second {
-		t.Errorf("write took %v; Degrade was possible after 1.2 s", took)
+	if took := time.Since(began); took < 1200*time.Millisecond || p.degraded.Load() != 1 {
+		t.Errorf("the write took %v; the replica could be marked outdated after 1.2 s, and was %d times", took, p.degraded.Load())
 	}
-	began = time.Now()
+	p.allow.Store(false) // a second write that waited for the mark would never complete
 	p.io("write -P 8 2M 64k")
-	if took := time.Since(began); took >= testAckTimeout {
-		t.Errorf("degraded write took %v", took)
-	}
+	p.allow.Store(true)
 	p.attach()
 	p.waitInSync()
 	p.mustBeSame()
@@ -254,7 +268,7 @@ func TestQemuSilentPeer(t *testing.T) {
 
 // QEMU waits for a restarting agent and resends the unanswered writes.
 func TestQemuOutlivesTheAgent(t *testing.T) {
-	p := startProtected(t)
+	p := startProtected(t, noAckTimeout)
 	p.attach()
 	p.waitInSync()
 	p.io("write -P 1 0 1M")
@@ -282,27 +296,44 @@ func TestQemuOutlivesTheAgent(t *testing.T) {
 // QMP stop drains I/O, and QEMU then serves no NBD reads until the mirrored writes are
 // acknowledged. A running resync needs such reads, so the writes must not wait for the resync.
 // Otherwise they would block until the peer times out and the replica is marked outdated.
-func TestQemuStopsQuicklyDuringResync(t *testing.T) {
-	p := startProtected(t)
+func TestQemuStopsDuringResync(t *testing.T) {
+	p := startProtected(t, noAckTimeout)
 	p.attach()
 	p.waitInSync()
 	random := rand.New(rand.NewPCG(3, 3))
-	longest, during := time.Duration(0), 0
-	for range 40 {
+	writeAndStop := func() {
 		must(t, p.owner.RequestFullResync())
 		p.qmp("cont", "")
 		off := random.IntN(qemuDisk - 1<<20)
 		p.io(fmt.Sprintf("aio_write -q -P %d %d 64k", 1+random.IntN(255), off/512*512))
-		began := time.Now()
 		p.qmp("stop", "")
-		longest = max(longest, time.Since(began))
-		if p.owner.State().Phase == Resync {
-			during++
-		}
 	}
+	for range 40 {
+		writeAndStop()
+	}
+
+	// Above, a resync may end before QEMU stops. This one cannot, and the write covers the ranges that it compares.
+	func() {
+		p.readGate.Lock()
+		defer p.readGate.Unlock()
+		must(t, p.owner.RequestFullResync())
+		eventually(t, "a comparison waits for its read", p.isComparing)
+		p.qmp("cont", "")
+		p.io(fmt.Sprintf("aio_write -q -P 9 0 %d", qemuDisk))
+		p.qmp("stop", "")
+		if phase := p.owner.State().Phase; phase != Resync {
+			t.Errorf("the phase is %v, although the resync cannot read", phase)
+		}
+	}()
 	p.waitInSync()
 	p.mustBeSame()
-	if during == 0 || longest >= testAckTimeout || p.degraded.Load() != 0 {
-		t.Errorf("longest pause %v, %d of 40 during the comparison, Degrade called %d times", longest, during, p.degraded.Load())
+	if p.degraded.Load() != 0 {
+		t.Errorf("the replica was marked outdated %d times", p.degraded.Load())
 	}
+}
+
+func (p *protected) isComparing() bool {
+	p.owner.mu.Lock()
+	defer p.owner.mu.Unlock()
+	return p.owner.bitmap.active > 0
 }
