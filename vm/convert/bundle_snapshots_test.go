@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -55,6 +56,11 @@ func linkToParent(t *testing.T, path, parentPath string, change func(image, pare
 	}
 }
 
+func linkVDI(image, parent []byte) {
+	image[0x4c] = 4
+	copy(image[0x1a8:], parent[0x188:0x198])
+}
+
 // TestSnapshotChains reads two snapshots over a base image. The first has written MiB 0 and 1; the
 // second has written MiB 1 and grown the disk.
 func TestSnapshotChains(t *testing.T) {
@@ -62,10 +68,7 @@ func TestSnapshotChains(t *testing.T) {
 	needtest.Programs(t, "zip", "gzip", "tar")
 	for format, link := range map[string]func(image, parent []byte){
 		"vmdk": func(_, _ []byte) {},
-		"vdi": func(image, parent []byte) {
-			image[0x4c] = 4
-			copy(image[0x1a8:], parent[0x188:0x198])
-		},
+		"vdi":  linkVDI,
 		"vpc": func(image, parent []byte) {
 			image[63] = 4
 			copy(image[512+40:], parent[68:84])
@@ -145,5 +148,32 @@ func TestUnpackKeepsTheReserve(t *testing.T) {
 	err = s.Unpack(t.Context(), small, []string{"a.raw"}, func(int64) {})
 	if free, _ := disk.FreeSpace(small); !errors.Is(err, disk.ErrFreeSpaceReserved) || free == 0 {
 		t.Errorf("got %v with %d bytes free, want ErrReserve", err, free)
+	}
+}
+
+// TestCopyOfAChangingSnapshotFails has VirtualBox write to a differencing image while its parent is copied.
+func TestCopyOfAChangingSnapshotFails(t *testing.T) {
+	needtest.QEMU(t)
+	dir := t.TempDir()
+	shell(t, dir, "printf x >a.vbox; qemu-img create -q -f vdi base 1M; qemu-img create -q -f vdi top 1M; truncate -s 1M copy")
+	linkToParent(t, dir+"/top", dir+"/base", linkVDI)
+	bundle, err := OpenImportSource(t.Context(), dir+"/a.vbox", "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	source, err := bundle.ResolveDisk(Disk{File: "top", Parents: []string{"base"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	write := func(float64) {
+		err := os.Chtimes(dir+"/top", time.Time{}, time.Now().Add(time.Minute))
+		if err != nil {
+			t.Error(err)
+		}
+	}
+	err = disk.UntrustedImageConverter{}.CopyToRaw(t.Context(), source, dir+"/copy", write)
+	if err == nil || !strings.Contains(err.Error(), dir+"/top has changed") {
+		t.Errorf("the copy ends with %v", err)
 	}
 }
