@@ -57,7 +57,12 @@ func diskArguments(i int, d specs.Disk, file DiskFile, l Layout) []string {
 // diskDeviceArguments returns the QEMU arguments of the device that uses the i-th disk.
 func diskDeviceArguments(s specs.Spec, i int, l Layout, o StartOptions) []string {
 	d, n, top := s.Disks[i], s.DiskSlotNumber(i), InitialBlockNodes(s.DiskSlotNumber(i)).Top
-	rest := fmt.Sprintf("serial=%s,bootindex=%d", escapeOption(cmp.Or(d.Serial, d.Name)), bootIndex(s, d.Name, i))
+	rest := "serial=" + escapeOption(cmp.Or(d.Serial, d.Name))
+	// SeaBIOS sets up each disk that has a bootindex. QEMU loads an initrd over the queues of the third and later
+	// ones, and takes its bytes for requests when the guest continues after a checkpoint.
+	if s.Initrd == "" {
+		rest += fmt.Sprintf(",bootindex=%d", bootIndex(s, d.Name, i))
+	}
 	switch d.Bus {
 	case specs.BusFirmware:
 		// Suspend to RAM (ACPI S3) is disabled, because a suspended guest cannot be checkpointed.

@@ -316,3 +316,17 @@ func FuzzParseSpec(f *testing.F) {
 		}
 	})
 }
+
+// TestBIOSSetsUpNoDiskUnderAnInitrd checks the condition on which SeaBIOS skips a disk: -boot strict=on, and no bootindex.
+func TestBIOSSetsUpNoDiskUnderAnInitrd(t *testing.T) {
+	for initrd, want := range map[string]int{"": 3, "/boot/initrd": 0} {
+		s := specs.Spec{Name: "web", Kernel: "/boot/vmlinuz", Initrd: initrd}
+		s.Disks = []specs.Disk{{Size: specs.GiB}, {Size: specs.GiB}, {Size: specs.GiB}}
+		s = s.WithDefaults(testHost())
+
+		line := strings.Join(Cmdline(s, NewLayout("/s", "/r", "/m", s.UUID), testHost(), StartOptions{}), " ")
+		if strings.Count(line, "bootindex=") != want || !strings.Contains(line, "-boot strict=on") {
+			t.Errorf("with the initrd %q, want %d bootable disks: %s", initrd, want, line)
+		}
+	}
+}
