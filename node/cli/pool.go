@@ -2,7 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -117,11 +116,7 @@ func poolRemove(c *cli.Context) error {
 	return printResult(c, struct{}{}, func(w *tabwriter.Writer) { fmt.Fprintf(w, "pool %s removed from this node\n", args[0]) })
 }
 
-// isPoolName reports whether any node has a pool of this name.
-func isPoolName(c *cli.Context, name string) bool {
-	if strings.Contains(name, "/") {
-		return false
-	}
-	pools, _ := agentClient(c).Pools(c.Context)
-	return slices.ContainsFunc(pools, func(p api.Pool) bool { return p.Name == name })
+// isPoolName tells a pool from a directory by the name alone, so that a mistyped pool is refused.
+func isPoolName(name string) bool {
+	return !strings.Contains(name, "/") && name != "." && name != ".."
 }

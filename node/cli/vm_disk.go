@@ -54,7 +54,7 @@ func vmDiskMoveCommand() *cli.Command {
 		Description: "DIR is a directory on the guest's host, or 'default' for vmctl's own disk directory. The guest\n" +
 			"keeps running and stays protected. Sparse files stay sparse, and the replica is not\n" +
 			"moved. If anything fails, or you press Ctrl-C, the disk stays where it was.\n\n" +
-			"POOL is a storage pool of that host; write ./NAME for a directory with a pool's name. With\n" +
+			"POOL is a storage pool of that host; write ./NAME for a directory below the current one. With\n" +
 			"--replica the replica moves instead, to a pool or directory of its own host. The guest is then\n" +
 			"paused for a moment at the end.\n\n" +
 			"Use 'original' as DIR to move a disk that was attached with path= back to that file.\n\n" +
@@ -76,7 +76,7 @@ func vmDiskMove(c *cli.Context) error {
 	options := api.DiskMoveOptions{Directory: args[2], Format: c.String("format"), Force: c.Bool("force"), Replica: c.Bool("replica")}
 	switch {
 	case options.Directory == api.DefaultDirectory || options.Directory == api.OriginalFile:
-	case isPoolName(c, args[2]):
+	case isPoolName(args[2]):
 		options.Directory, options.Pool = "", args[2]
 	default:
 		if options.Directory, err = filepath.Abs(args[2]); err != nil {

@@ -4,9 +4,11 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"vmctl/node/api"
+	"vmctl/node/cli/clitest"
 	"vmctl/node/service/agenttest"
 	"vmctl/vm/specs"
 )
@@ -37,4 +39,22 @@ func TestDiskIsNotMovedIntoMemory(t *testing.T) {
 	_, err := n.Client.MoveDisk(t.Context(), "web", "disk0", api.DiskMoveOptions{Directory: onTmpfs}, agenttest.IgnoreProgress)
 	n.WantRefusal(err, api.Unsafe, "in the host's memory")
 	n.WantData("web")
+}
+
+func TestUnknownPoolIsNoDirectory(t *testing.T) {
+	n := agenttest.New(t)
+	n.MustCreateWithData("web")
+	t.Chdir(t.TempDir())
+	n.Must(os.Mkdir("nas", 0o700))
+	before := n.WantData("web")
+
+	refused := clitest.Run(n, "vmctl vm disk move web disk0 nas --force")
+	if refused.Err() == nil || !strings.Contains(refused.Output(), `has no pool "nas"`) || n.WantData("web") != before {
+		t.Errorf("the disk is %s after %q", n.WantData("web"), refused.Output())
+	}
+
+	clitest.MustRun(n, "vmctl vm disk move web disk0 ./nas --force")
+	if path := n.WantData("web"); filepath.Base(filepath.Dir(path)) != "nas" {
+		t.Errorf("the disk is %s", path)
+	}
 }
