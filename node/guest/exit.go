@@ -11,6 +11,7 @@ import (
 	"vmctl/node/records"
 	"vmctl/node/state"
 	"vmctl/vm"
+	"vmctl/vm/specs"
 )
 
 // exitHandler stops a guest that has panicked or hangs, and decides what follows every exit of its QEMU.
@@ -70,14 +71,12 @@ func (eh *exitHandler) handleExit(ctx context.Context, m *state.Machine, attempt
 		g.MarkFailed(reason)
 		return
 	}
-	if attempt != nil && isFailure(exit) && attempt.IsFailedStart(uptime, scheduler.DefaultRecoveryTiming()) {
-		reason := fmt.Sprintf("it stopped %.1f s after its start: %s", uptime.Seconds(), exit)
-		record(events.Alarm, "guest-failed", name, name+": "+reason)
-		plannerEvent = scheduler.StartFailed{ID: attempt.ID, Method: attempt.Method, Reason: reason}
-		return
-	}
-	restart, delay, reason := vm.DecideRestart(st.Record().Spec.Restart, st.RestartTimes(), time.Now(), exit.Reason)
-	if restart && exit.Reason.IsCrash() {
+	policy := st.Record().Spec.Restart
+	isFailedStart := attempt != nil && isFailure(exit) && attempt.IsFailedStart(uptime, scheduler.DefaultRecoveryTiming())
+	// A guest that has just arrived with its memory may have a checkpoint to return to. Any other failed start boots it.
+	mayRollBack := !isFailedStart || attempt.Method == scheduler.Resume && policy.OnCrash == specs.OnCrashResumeCheckpoint
+	restart, delay, reason := vm.DecideRestart(policy, st.RestartTimes(), time.Now(), exit.Reason)
+	if restart && exit.Reason.IsCrash() && mayRollBack {
 		from, err := eh.rollBack(ctx, m.LastAlive)
 		if from != "" && err == nil {
 			record(events.Warning, "guest-restart", name, fmt.Sprintf("%s stopped (%s) and resumes from its last %s", name, exit, from))
@@ -86,6 +85,12 @@ func (eh *exitHandler) handleExit(ctx context.Context, m *state.Machine, attempt
 		if err != nil {
 			reason += fmt.Sprintf("; it boots instead of resuming from its last %s: %s", from, events.JoinLines(err.Error()))
 		}
+	}
+	if isFailedStart {
+		reason := fmt.Sprintf("it stopped %.1f s after its start: %s", uptime.Seconds(), exit)
+		record(events.Alarm, "guest-failed", name, name+": "+reason)
+		plannerEvent = scheduler.StartFailed{ID: attempt.ID, Method: attempt.Method, Reason: reason}
+		return
 	}
 	if restart {
 		text := fmt.Sprintf("%s stopped (%s) and starts again in %s: %s", name, exit, delay.Round(time.Millisecond), reason)

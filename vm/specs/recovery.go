@@ -231,7 +231,7 @@ func (s Spec) checkRestart(f *Problems) {
 	case "", OnCrashReboot, OnCrashRestoreSnapshot:
 	case OnCrashResumeCheckpoint:
 		if !s.Protection.ResumesOnFailover() {
-			f.Add("restart on_crash resume: only a guest with protection resume has checkpoints, use snapshot or restart")
+			f.Add("restart on_crash resume: only a guest with protection resume or ft has checkpoints; use --on-crash restart or snapshot")
 		}
 	default:
 		f.Add("restart on_crash %q: use restart, resume or snapshot", r.OnCrash)

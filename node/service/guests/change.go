@@ -73,10 +73,23 @@ func planPatch(ctx context.Context, g *guest.Guest, base specs.Spec, patch []byt
 	if change.Spec, err = patchedSpec(g, base, patch); err != nil {
 		return change, err
 	}
+	if alone.Restart.OnCrash == "" {
+		change.Spec, change.warnings = withoutImpossibleResume(change.Spec)
+	}
 	if change.setsPendingProtection = overridePendingProtection(g.State().Record(), patch, &change.Spec); change.setsPendingProtection {
 		err = g.RefuseIf(ctx, "change the protection of", guest.InUse(operation.Placement))
 	}
 	return change, err
+}
+
+// withoutImpossibleResume has a guest boot after a crash if its protection level takes no checkpoints.
+func withoutImpossibleResume(spec specs.Spec) (_ specs.Spec, warnings []string) {
+	if spec.Restart.OnCrash != specs.OnCrashResumeCheckpoint || spec.Protection.ResumesOnFailover() {
+		return spec, nil
+	}
+
+	spec.Restart.OnCrash = specs.OnCrashReboot
+	return spec, []string{spec.Name + " has --on-crash restart now, because it has no checkpoints to resume from"}
 }
 
 // resolveDevices completes the host devices of a changed spec. If it reserves any, it sets unlock, which the caller calls
@@ -174,7 +187,7 @@ func (e *Editor) reconfigure(ctx context.Context, g *guest.Guest, op *guest.Oper
 	if err != nil {
 		return api.VM{}, err
 	}
-	warnings = append(notes, warnings...)
+	warnings = slices.Concat(requested.warnings, notes, warnings)
 	wasPending := g.State().Record().Pending
 	pending, replaced := e.pendingAfter(wasPending, old, spec, requested)
 	warnings = append(warnings, replaced...)
@@ -383,6 +396,7 @@ type SpecChange struct {
 	setsPendingProtection bool
 	patch                 []byte      // what the user has asked for, if the change comes from a patch
 	statedNICs            []specs.NIC // as the request gives them, if it lists the NICs
+	warnings              []string    // about what follows from the patch
 	replacesPending       bool        // pending becomes all that is pending
 	pending               *specs.Pending
 }

@@ -35,6 +35,7 @@ func (p PendingChanges) ChangeOrDefer(ctx context.Context, guestName string, spe
 	return p.store(ctx, guestName, force, func(g *guest.Guest, next *nextStart) error {
 		change, err := planPatch(ctx, g, next.spec, specPatch)
 		next.spec, next.setsPendingProtection, next.statedNICs = change.Spec, change.setsPendingProtection, change.statedNICs
+		next.warnings = change.warnings
 		return err
 	})
 }
@@ -103,6 +104,7 @@ type nextStart struct {
 	isNow                 bool // that start is about to happen, and will undo the changes if it fails
 	setsPendingProtection bool
 	statedNICs            []specs.NIC
+	warnings              []string
 }
 
 // store has edit change the guest's next start. It applies what the guest can take now, and stores the rest in the same write.
@@ -120,7 +122,7 @@ func (p PendingChanges) store(ctx context.Context, guestName string, force bool,
 		if err != nil {
 			return change, err
 		}
-		change = SpecChange{replacesPending: true, setsPendingProtection: start.setsPendingProtection, statedNICs: start.statedNICs}
+		change = SpecChange{replacesPending: true, setsPendingProtection: start.setsPendingProtection, statedNICs: start.statedNICs, warnings: start.warnings}
 		disks, newCDs := start.newDisks, specs.NewPending(old, next, nil).NewCDs(old)
 		if !isActive(g) && (start.isNow || len(waiting) == 0) {
 			change.Spec, change.pending = next, specs.NewPending(next, next, disks)
