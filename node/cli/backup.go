@@ -252,10 +252,10 @@ func backupAgeText(b *api.GuestBackup) string {
 	case b.Tried.Failed != "":
 		return formatAgo(b.AgeSeconds) + ", DOES NOT START"
 	case b.Tried.Made.Equal(b.Time.Time):
-		return formatAgo(b.AgeSeconds) + ", tried"
+		return formatAgo(b.AgeSeconds) + ", tested"
 	}
 	testedAge := time.Since(b.Tried.Made.Time).Seconds()
-	return formatAgo(b.AgeSeconds) + ", tried an older one from " + formatAgo(&testedAge)
+	return formatAgo(b.AgeSeconds) + ", tested an older one from " + formatAgo(&testedAge)
 }
 
 // backupSummaryText formats a guest's backup status for `vmctl vm show`.

@@ -169,6 +169,9 @@ func printVM(w *tabwriter.Writer, v api.VM) {
 	if v.Protection.Durable && v.Protection.Now != "" { // only the owner of a running guest knows
 		fmt.Fprintf(w, "durable\t%s\n", durableText(v.Protection))
 	}
+	if p := v.Protection; p.Level == specs.ProtectResume && !p.Durable && p.Configured == "" {
+		fmt.Fprintln(w, "durable\toff; a failover loses the commits since the last checkpoint")
+	}
 	if p := v.Protection; p.FastFailover {
 		fmt.Fprintf(w, "fast failover\t%s\n", ifElse(p.FastFailoverInForce, "in force", "not in force"+reasonSuffix(p.FastFailoverReason)))
 	}

@@ -74,6 +74,26 @@ func TestShowSaysWhichPromiseHoldsForADurableGuest(t *testing.T) {
 	}
 }
 
+func TestShowSaysThatAGuestIsNotDurable(t *testing.T) {
+	for _, test := range []struct {
+		protection api.Protection
+		isShown    bool
+	}{
+		{api.Protection{Level: "resume"}, true},
+		{api.Protection{Level: "resume", Durable: true}, false},
+		{api.Protection{Level: "resume", Configured: "restart"}, false}, // only for its migration
+		{api.Protection{Level: "ft"}, false},
+	} {
+		var shown strings.Builder
+		w := newTable(&shown)
+		printVM(w, api.VM{Protection: test.protection})
+		err := w.Flush()
+		if err != nil || strings.Contains(shown.String(), "off; a failover loses") != test.isShown {
+			t.Errorf("with %+v: %v\n%s", test.protection, err, &shown)
+		}
+	}
+}
+
 func TestProtectionTextShowsBlockedOutput(t *testing.T) {
 	for degraded, want := range map[string]string{"run": "ft, outdated", "hold": "ft, outdated, SILENT (--degraded hold)"} {
 		v := api.VM{State: "running", Protection: api.Protection{Level: "ft", Degraded: degraded}, Replica: &api.Replica{State: "outdated"}}

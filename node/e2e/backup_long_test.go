@@ -66,7 +66,7 @@ func TestScheduledBackupWithUnreachableTarget(t *testing.T) {
 	t.Logf("%s", out)
 	out, err = b.A.RunVmctl(t.Context(), "status")
 	b.must(err)
-	if !strings.Contains(out, " ago, tried") || strings.Contains(out, "backup-test") {
+	if !strings.Contains(out, " ago, tested") || strings.Contains(out, "backup-test") {
 		t.Errorf("the status: %s", out)
 	}
 	if _, err = b.A.RunVmctl(t.Context(), "backup", "test", lab.GuestName, "--timeout", "1s"); err == nil || !strings.Contains(err.Error(), "does not work") {

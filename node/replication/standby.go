@@ -170,7 +170,7 @@ func (s *Standby) memoryImage(ctx context.Context) (ram, reason string) {
 		return "", why
 	}
 	if now.Replica() == nil || now.LocalState().Prepared == 0 {
-		return "", "this node has no replica"
+		return "", "the replica is not set up yet"
 	}
 	status, err := now.Replica().Status(ctx)
 	switch {

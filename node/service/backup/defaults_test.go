@@ -334,3 +334,17 @@ func TestBackupSnapshotGoesWithAShortLivedGuest(t *testing.T) {
 		}
 	})
 }
+
+func TestRestoreDoesNotWarnOfAFlagThatNobodyGave(t *testing.T) {
+	n := agenttest.New(t)
+	n.MustCreateWithData("web")
+	clitest.MustRun(n, "vmctl vm set web --durable") // it also stays on after the level resume
+	clitest.MustRun(n, "vmctl backup target add nas dir:"+t.TempDir())
+	clitest.MustRun(n, "vmctl backup run web")
+	clitest.MustRun(n, "vmctl vm rm web")
+
+	said := clitest.MustRun(n, "vmctl backup restore web")
+	if strings.Contains(said, "--durable") {
+		t.Error(said)
+	}
+}

@@ -361,7 +361,7 @@ func (c *Creator) register(ctx context.Context, n *creation) (api.VM, error) {
 	warnings = slices.Concat(warnings, n.specWarnings, c.devices.ConflictWarnings(spec), nicWarnings)
 	warnings = append(warnings, c.topology.PlacementWarnings(g)...)
 	v := c.viewer.View(ctx, g)
-	warnings = append(warnings, durableWarnings(spec, false)...)
+	warnings = append(warnings, durableWarnings(spec, !n.fresh)...)
 	warnings = append(warnings, spec.FUAWarnings()...)
 	v.Warnings = append(warnings, ftRecoveryWarnings(spec)...)
 	return v, nil

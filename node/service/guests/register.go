@@ -139,6 +139,9 @@ func (r *Registrar) Unregistered(context.Context) ([]api.UnregisteredGuest, erro
 	list, err := r.findOrphans()
 	out := []api.UnregisteredGuest{}
 	for _, f := range list {
+		if f.Problem == "" && r.Peers.IsShutOut() {
+			f.Problem = "the cluster does not accept this host, and the guest may run elsewhere"
+		}
 		out = append(out, f.UnregisteredGuest)
 	}
 	return out, err

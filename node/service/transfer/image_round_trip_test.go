@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"vmctl/node/api"
@@ -68,5 +69,17 @@ func TestStoppedGuestIsExportedFromAnyFormat(t *testing.T) {
 		clitest.MustRun(n, "vmctl export web "+path)
 		clitest.MustRun(n, "vmctl import "+path+" --force --name "+format)
 		n.WantData(format)
+	}
+}
+
+func TestImportOfATakenNameNamesTheFlag(t *testing.T) {
+	n := agenttest.New(t)
+	n.MustCreateWithData("web")
+	path := filepath.Join(t.TempDir(), "web.raw")
+	n.Must(os.WriteFile(path, make([]byte, 1<<20), 0o600))
+
+	refused := clitest.Run(n, "vmctl import "+path)
+	if refused.Err() == nil || !strings.Contains(refused.Output(), "--name NAME") {
+		t.Errorf("the import says %q", refused.Output())
 	}
 }

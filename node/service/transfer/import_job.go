@@ -63,7 +63,7 @@ func (c *importJob) plan(ctx context.Context) error {
 	c.work.Path = c.options.Path
 	c.work.VM = cmp.Or(c.options.Name, convert.SanitizeGuestName(c.guest.Name), convert.SanitizeGuestName(baseWithoutExtensions(c.options.Path)), "imported")
 	if err := c.cloner.CheckNewGuestName(c.work.VM); err != nil {
-		return err
+		return api.AsError(err).WithHint("Import it under another name with --name NAME.")
 	}
 	c.work.Foreign = &api.ForeignGuest{
 		Kind: c.guest.DescriptionFormat, Name: c.guest.Name, System: c.guest.OS, CPUs: cmp.Or(c.options.CPUs, c.guest.CPUs),
