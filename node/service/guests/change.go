@@ -73,9 +73,7 @@ func planPatch(ctx context.Context, g *guest.Guest, base specs.Spec, patch []byt
 	if change.Spec, err = patchedSpec(g, base, patch); err != nil {
 		return change, err
 	}
-	if alone.Restart.OnCrash == "" {
-		change.Spec, change.warnings = withoutImpossibleResume(change.Spec)
-	}
+	change.Spec, change.warnings = withoutImpossibleResume(change.Spec, patch)
 	if change.setsPendingProtection = overridePendingProtection(g.State().Record(), patch, &change.Spec); change.setsPendingProtection {
 		err = g.RefuseIf(ctx, "change the protection of", guest.InUse(operation.Placement))
 	}
@@ -83,8 +81,10 @@ func planPatch(ctx context.Context, g *guest.Guest, base specs.Spec, patch []byt
 }
 
 // withoutImpossibleResume has a guest boot after a crash if its protection level takes no checkpoints.
-func withoutImpossibleResume(spec specs.Spec) (_ specs.Spec, warnings []string) {
-	if spec.Restart.OnCrash != specs.OnCrashResumeCheckpoint || spec.Protection.ResumesOnFailover() {
+// A patch that asks for both is left to be refused.
+func withoutImpossibleResume(spec specs.Spec, patch []byte) (_ specs.Spec, warnings []string) {
+	alone, _ := specs.PatchSpec(specs.Spec{}, patch) // the caller has parsed it
+	if alone.Restart.OnCrash != "" || spec.Restart.OnCrash != specs.OnCrashResumeCheckpoint || spec.Protection.ResumesOnFailover() {
 		return spec, nil
 	}
 

@@ -44,6 +44,7 @@ func (c *Creator) previewChange(ctx context.Context, g *guest.Guest, patch []byt
 	if err != nil {
 		return preview, err
 	}
+	requested, _ = withoutImpossibleResume(requested, patch)
 	requested = previewPendingProtection(g.State().Record(), patch, requested)
 	host, _ := c.hardware.For(ctx, requested)
 	preview.Current = withActualDiskSizes(ctx, g, old)

@@ -95,6 +95,11 @@ func TestLevelWithoutCheckpointsEndsResumingAfterACrash(t *testing.T) {
 					t.Errorf("a contradiction gives %q", refused.Output())
 				}
 
+				preview, err := s.A.Creator.Preview(t.Context(), "web", []byte("protection: {level: none}"))
+				if err != nil || preview.Spec.Restart.OnCrash != specs.OnCrashReboot {
+					t.Errorf("the preview has %+v, %v", preview.Spec.Restart, err)
+				}
+
 				said := clitest.MustRun(s.A, "vmctl vm set web "+flags)
 				onCrash := s.A.Guests.Get(id).Spec().Restart.OnCrash
 				if onCrash != specs.OnCrashReboot || !strings.Contains(said, "web has --on-crash restart now") {
