@@ -59,8 +59,9 @@ func diskDeviceArguments(s specs.Spec, i int, l Layout, o StartOptions) []string
 	d, n, top := s.Disks[i], s.DiskSlotNumber(i), InitialBlockNodes(s.DiskSlotNumber(i)).Top
 	rest := "serial=" + escapeOption(cmp.Or(d.Serial, d.Name))
 	// SeaBIOS sets up each disk that has a bootindex. QEMU loads an initrd over the queues of the third and later
-	// ones, and takes its bytes for requests when the guest continues after a checkpoint.
-	if s.Initrd == "" {
+	// ones, and takes its bytes for requests when the guest continues after a checkpoint. The first disk stays, for a
+	// kernel that reads it through the BIOS.
+	if s.Initrd == "" || i == 0 {
 		rest += fmt.Sprintf(",bootindex=%d", bootIndex(s, d.Name, i))
 	}
 	switch d.Bus {

@@ -317,9 +317,9 @@ func FuzzParseSpec(f *testing.F) {
 	})
 }
 
-// TestBIOSSetsUpNoDiskUnderAnInitrd checks the condition on which SeaBIOS skips a disk: -boot strict=on, and no bootindex.
-func TestBIOSSetsUpNoDiskUnderAnInitrd(t *testing.T) {
-	for initrd, want := range map[string]int{"": 3, "/boot/initrd": 0} {
+// TestBIOSSetsUpOneDiskBesideAnInitrd checks the condition on which SeaBIOS skips a disk: -boot strict=on, and no bootindex.
+func TestBIOSSetsUpOneDiskBesideAnInitrd(t *testing.T) {
+	for initrd, want := range map[string]int{"": 3, "/boot/initrd": 1} {
 		s := specs.Spec{Name: "web", Kernel: "/boot/vmlinuz", Initrd: initrd}
 		s.Disks = []specs.Disk{{Size: specs.GiB}, {Size: specs.GiB}, {Size: specs.GiB}}
 		s = s.WithDefaults(testHost())
