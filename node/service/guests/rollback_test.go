@@ -109,3 +109,21 @@ func TestLevelWithoutCheckpointsEndsResumingAfterACrash(t *testing.T) {
 		})
 	}
 }
+
+// TestFailedResumeRestoresNoSnapshot keeps the disks of a guest that may only have been unable to run on its new host.
+func TestFailedResumeRestoresNoSnapshot(t *testing.T) {
+	agenttest.WithSite(t, 2, func(t *testing.T, s *agenttest.Site) {
+		spec := agenttest.Spec("web", specs.ProtectResume)
+		spec.Restart.OnCrash = specs.OnCrashRestoreSnapshot
+		id := s.A.MustRun(spec)
+		_, err := s.A.Client.TakeSnapshot(t.Context(), "web", api.SnapshotOptions{Name: "good"}, agenttest.IgnoreProgress)
+		s.Must(err)
+		time.Sleep(settleTime)
+		clitest.MustRun(s.A, "vmctl migrate web")
+		time.Sleep(3 * time.Second)
+
+		s.B.QEMU.Crash(id)
+		time.Sleep(10 * time.Second)
+		s.WantExecution(id, vmtest.Execution{Host: "b", Boot: 2})
+	})
+}
