@@ -192,7 +192,7 @@ func checkUserData(text string) error {
 	}
 	var config yaml.Node
 	if err := yaml.Unmarshal([]byte(text), &config); err != nil {
-		return errors.New(strings.TrimPrefix(err.Error(), "yaml: "))
+		return parse.SyntaxError(err, []byte(text))
 	}
 	if len(config.Content) > 0 && config.Content[0].Kind != yaml.MappingNode {
 		return errors.New("after #cloud-config a mapping is expected, such as `packages: [nginx]`")

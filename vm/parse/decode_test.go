@@ -60,7 +60,7 @@ func TestDecodeRejects(t *testing.T) {
 		" name: a\ncount: 2\n":            "line 2: the file continues after the end of the document",
 		"name: a\n...\ncount: 2\n":        "line 3: a second YAML document",
 		"name: a\n---\ncount: 2\n":        "line 3: a second YAML document",
-		"name: [\n":                       "line 2: did not find expected node content",
+		"name: [\n":                       "line 1 or above: did not find expected node content; a [ or { is not closed",
 		"name: a\n count: 2\n":            "line 2: mapping values are not allowed in this context; the usual causes are uneven indentation",
 		"# x\n\tname: a\n":                "line 2: found a tab character where an indentation space is expected; the usual causes are uneven indentation, a tab",
 		"name: a\n# k\xfcche\n":           `line 2: "# k\xfcche" is not UTF-8`,
@@ -93,6 +93,10 @@ func TestSyntaxErrorBlamesNoValidLine(t *testing.T) {
 		valid + " memory: 32M\n":                          "line 6: did not find expected key",
 		"name: a\n---\n" + valid + "memory: a: b\n":       "line 8: mapping values are not allowed",
 		"script: |\n  make\n  \tall\n  a:b\nname: a: b\n": "line 5: mapping values are not allowed",
+		"# küche\ntags: [a, b\n\n" + valid:                "line 2 or below: did not find expected ',' or ']'; the usual causes are a missing comma",
+		valid + "---\nüber: {a: b\n\n# end\n":             "line 7 or below: did not find expected ',' or '}'",
+		valid + "tags: [a,\n\n\n":                         "line 6 or above: did not find expected node content",
+		valid + "tags: [\"a\" b]\n":                       "line 6: did not find expected ',' or ']'",
 	} {
 		err := DecodeYAML([]byte(file), new(whole), ErrorHints{})
 		if err == nil || !strings.HasPrefix(err.Error(), want) {

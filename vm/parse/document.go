@@ -156,7 +156,7 @@ func yamlTrees(source []byte) iter.Seq2[*yaml.Node, error] {
 		switch err := decoder.Decode(&document); {
 		case errors.Is(err, io.EOF):
 		case err != nil:
-			yield(nil, syntaxError(err))
+			yield(nil, SyntaxError(err, source))
 		case !errors.Is(decoder.Decode(new(yaml.Node)), io.EOF):
 			yield(nil, Problems{{Text: trailingText}})
 		default:
@@ -179,22 +179,37 @@ func checkUTF8(source []byte) error {
 
 const trailingText = "the file continues after the end of the document: indent top-level keys equally, and put `---` between documents"
 
-// syntaxError returns the parser's message. The scanner may give up lines after the beginning of the faulty key or text.
-func syntaxError(err error) Problems {
+// SyntaxError explains why the YAML library has refused source. The library may give up lines after the beginning
+// of the faulty key, text or bracket.
+func SyntaxError(err error, source []byte) Problems {
 	fault, ok := errors.AsType[*yaml.LoadError](err)
 	if !ok {
 		return Problems{{Text: err.Error()}}
 	}
 
 	place := fmt.Sprintf("line %d", fault.Mark.Line)
-	if fault.Stage == yaml.ParserStage && fault.ContextMsg == "" { // the parser is inside no value
+	fromBeginning := place
+	if begin := fault.ContextMark.Line; begin > 0 && begin < fault.Mark.Line {
+		fromBeginning = fmt.Sprintf("line %d or below", begin)
+	}
+
+	cause := "the usual causes are uneven indentation, a tab, missing quotes, or no ordinary space after a colon"
+	characters := bytes.Runes(source) // marks count these
+	switch begin := fault.ContextMark.Index; {
+	case fault.Stage == yaml.ScannerStage:
+		place = fromBeginning
+	case fault.Stage != yaml.ParserStage:
+	case fault.ContextMsg == "": // the parser is inside no value
 		return Problems{{Text: place + ": " + trailingText}}
+	case begin >= len(characters):
+		text := bytes.TrimRight(source, " \t\r\n")
+		place = fmt.Sprintf("line %d or above", 1+bytes.Count(text, []byte("\n")))
+		cause = "a [ or { is not closed"
+	case characters[begin] == '[' || characters[begin] == '{':
+		place = fromBeginning
+		cause = "the usual causes are a missing comma, missing quotes, or a [ or { that is not closed"
 	}
-	if begin := fault.ContextMark.Line; fault.Stage == yaml.ScannerStage && begin > 0 && begin < fault.Mark.Line {
-		place = fmt.Sprintf("line %d or below", begin)
-	}
-	const causes = "the usual causes are uneven indentation, a tab, missing quotes, or no ordinary space after a colon"
-	return Problems{{Text: fmt.Sprintf("%s: %s; %s", place, fault.Message, causes)}}
+	return Problems{{Text: fmt.Sprintf("%s: %s; %s", place, fault.Message, cause)}}
 }
 
 var standardTags = strings.Fields("!!str !!int !!float !!bool !!null !!map !!seq !!merge !!binary !!timestamp")

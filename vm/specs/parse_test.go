@@ -94,7 +94,7 @@ func TestParseSpecRefuses(t *testing.T) {
 		"twice":                {"name: a\nname: b\n", "already defined"},
 		"two documents":        {"name: a\n---\nname: b\n", "second YAML document"},
 		"empty":                {"", "empty"},
-		"not YAML":             {"name: [", "line 2: did not find expected node content"},
+		"not YAML":             {"name: [", "line 1 or above: did not find expected node content"},
 		"too large":            {strings.Repeat("#", maxSpecSize+1), "larger than 1MiB"},
 	}
 	for name, test := range tests {
