@@ -34,11 +34,24 @@ func TestAgentBacksUpStoppedGuard(t *testing.T) {
 // would freeze the guest.
 const leaseLeft = 3 * time.Second
 
+// launchedGuard reports deadline as that of its launch.
+type launchedGuard struct {
+	vm.Guard
+	deadline int64
+}
+
+func (g launchedGuard) LaunchConfig() guard.LaunchConfig {
+	launch := g.Guard.LaunchConfig()
+	launch.DeadlineNS = g.deadline
+	return launch
+}
+
+// stoppedGuard lets the lease begin once the guard runs, because a launch on a busy host can outlast it.
 func stoppedGuard(t *testing.T, renewed bool) {
 	path := runtest.ShortTempDir(t)
 	client := runtest.StartGuard(t, guard.LaunchConfig{
 		ConfigPath: path("json"), LogPath: path("log"), Socket: path("sock"),
-		ExitPath: path("exit"), Epoch: 3, DeadlineNS: boottime.NowNS() + int64(leaseLeft),
+		ExitPath: path("exit"), Epoch: 3, DeadlineNS: guard.NoLeaseDeadline,
 	})
 	status, err := client.Status(t.Context())
 	if err != nil {
@@ -51,11 +64,17 @@ func stoppedGuard(t *testing.T, renewed bool) {
 		Log:        slog.New(slog.DiscardHandler),
 		WatchGuard: func(guard.LaunchConfig) func() { return func() {} },
 	}
-	stop := runner.ForwardLeaseToGuard(g.Guest, client, 3)
+	deadline := boottime.NowNS() + int64(leaseLeft)
+	var launched vm.Guard = client
+	if !renewed {
+		if err := client.RenewLease(t.Context(), 3, deadline); err != nil {
+			t.Fatal(err)
+		}
+		launched = launchedGuard{client, deadline}
+	}
+	stop := runner.ForwardLeaseToGuard(g.Guest, launched, 3)
 	defer stop()
-	deadline := status.Deadline
 	if renewed {
-		deadline = boottime.NowNS() + int64(leaseLeft)
 		g.RenewLease(ha.RenewLease{Epoch: 3, Deadline: ha.Time(deadline)})
 		for s := status; s.Deadline != deadline; time.Sleep(time.Millisecond) {
 			if s, err = client.Status(t.Context()); err != nil {
