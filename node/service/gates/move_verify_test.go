@@ -5,6 +5,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"vmctl/node/cli/clitest"
@@ -16,10 +17,19 @@ import (
 func makeVerificationDue(isEdited bool) func(*agenttest.Site) movingGuest {
 	return func(s *agenttest.Site) movingGuest {
 		id := withObstacle(func(*agenttest.Site, string) {})(s)
-		ledger := s.A.Guests.Get(string(id)).Ledger()
-		ledger.Unverified = true
-		ledger.MayBeEdited = isEdited
+		markUnverified(s, string(id), isEdited)
 		return id
+	}
+}
+
+// markUnverified cannot take the ledger's lock, so it waits until every task of the agent is blocked.
+func markUnverified(s *agenttest.Site, id string, mayBeEdited bool) {
+	ledger := s.A.Guests.Get(id).Ledger()
+	synctest.Wait()
+	ledger.Unverified = true
+	ledger.MayBeEdited = mayBeEdited
+	if !ledger.NeedsReplicaVerification() { // its lock publishes the change
+		s.T.Fatal("no verification is due")
 	}
 }
 
@@ -78,7 +88,7 @@ func TestForcedMoveOfAStoppedGuestSkipsTheVerification(t *testing.T) {
 
 			const edit = "an edit"
 			editUnnoticed(s, id, edit)
-			s.A.Guests.Get(id).Ledger().MayBeEdited = mayBeEdited
+			markUnverified(s, id, mayBeEdited)
 
 			clitest.MustRun(s.A, "vmctl migrate web --force")
 			g := s.B.Guests.Get(id)
@@ -100,7 +110,7 @@ func editUnnoticed(s *agenttest.Site, id, edit string) {
 	s.Must(err)
 	_, err = image.WriteString(edit)
 	s.Must(errors.Join(err, image.Close(), g.Ledger().UpdateImageFingerprint("d0")))
-	g.Ledger().Unverified = true
+	markUnverified(s, id, g.Ledger().MayHaveUnnoticedEdit())
 }
 
 func TestRefusalSaysWhyTheReplicaCannotBeVerified(t *testing.T) {
