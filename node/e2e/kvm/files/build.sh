@@ -1,17 +1,18 @@
 #!/usr/bin/env bash
 # build.sh DIR SUITE KERNEL-PACKAGE: makes in DIR, from the packages of a Debian release, what an emulated host needs:
-#   qemu      a program that starts the QEMU outside: 7.2 panics the host's kernel
+#   qemu      a program that starts the QEMU outside: 7.2 panics the host's kernel, and 10.0 can stop a CPU's timer
 #   kernel, initrd, disk.raw   the host; it runs /inner/run of its second disk
 set -euo pipefail
 here=$(dirname "$(realpath "$0")")
 cd "$1"
 
 # Packages are unpacked, not installed: nothing here needs their scripts.
-unpack() { # DIR SUITE PACKAGES
-  mmdebstrap --quiet --variant=extract --include="$3" "$2" "$1"
+unpack() { # DIR SUITE PACKAGES [OPTION...]
+  mmdebstrap --quiet --variant=extract --include="$3" "${@:4}" "$2" "$1"
   rm -rf "$1"/usr/share/{doc,man,locale}
 }
-unpack outside trixie qemu-system-x86,seabios &
+unpack outside trixie qemu-system-x86,seabios --aptopt='APT::Default-Release "trixie-backports"' \
+  --setup-hook="sed -i '1{p;s/ trixie / trixie-backports /}' \"\$1/etc/apt/sources.list\"" &
 outside=$!
 storage=cryptsetup-bin,lvm2,thin-provisioning-tools,dmsetup,nfs-kernel-server,nfs-common,netbase
 base=base-files,busybox-static,bash,dash,coreutils,findutils,grep,sed,procps,mount,util-linux,kmod,e2fsprogs,iproute2,nftables
