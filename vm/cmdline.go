@@ -302,7 +302,7 @@ func passthroughArguments(s specs.Spec, o StartOptions) (line []string) {
 	if s.HasDevice(hostdev.USB) {
 		line = append(line, "-device", rootBusDevice("qemu-xhci", usbController, slotHostUSB)+fmt.Sprintf(",p2=%d,p3=%d", specs.USBPorts, specs.USBPorts))
 		for i := range specs.USBPorts {
-			placeholder := fmt.Sprintf("usb-host,id=%s,bus=%s.0,port=%d,hostport=%s", usbDeviceID(i, usbInitial), usbController, i+1, noHostPort)
+			placeholder := fmt.Sprintf("usb-host,id=%s,bus=%s.0,port=%d,hostport=%s", usbDeviceID(i, usbEmpty), usbController, i+1, noHostPort)
 			line = append(line, "-device", placeholder)
 		}
 	}

@@ -246,6 +246,7 @@ func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex,
 	}
 	if m.HasHostUSB() {
 		state = withIdleUSBInterrupters(state)
+		state = withUSBUnplugsAtLoad(state)
 	}
 	return withWriteCacheModes(state), a, nil
 }

@@ -3,6 +3,9 @@ package vm
 import (
 	"bytes"
 	"encoding/binary"
+	"fmt"
+
+	"vmctl/vm/specs"
 )
 
 // The end of an xHCI's section has its interrupters and then its operational registers; see vmstate_xhci in QEMU.
@@ -50,4 +53,21 @@ func pointsIntoEventRing(interrupter []byte) bool {
 	ringStart := binary.BigEndian.Uint64(interrupter[atEventRingStart:])
 	ringSize := xhciTRBSize * uint64(binary.BigEndian.Uint32(interrupter[atEventRingSize:]))
 	return dequeue >= ringStart && dequeue-ringStart < ringSize
+}
+
+// withUSBUnplugsAtLoad returns a copy of a device state in which every port for host USB devices is occupied, so that QEMU
+// unplugs each while it loads the state. Only an unplug separates a port from the slot of its former device, which the guest may
+// not have freed yet. QEMU aborts if a transfer for that slot reaches the port's next device.
+func withUSBUnplugsAtLoad(state []byte) []byte {
+	const usbStateAttached = 1
+	state = bytes.Clone(state)
+	for port := range specs.USBPorts {
+		name := fmt.Sprintf("0000:00:%02x.0/%d/usb-host", slotHostUSB, port+1)
+		section := findSection(state, name)
+		at := 1 + len(name) + 4 + 4 + 1 // the name, the instance, the version and the address; see vmstate_usb_device in QEMU
+		if len(section) >= at+4 {
+			binary.BigEndian.PutUint32(section[at:], usbStateAttached)
+		}
+	}
+	return state
 }

@@ -55,8 +55,7 @@ const (
 	noHostPort    = "none" // a filter of usb-host that matches no device
 
 	// The ID of a port's QEMU device ends in its content, so that a restarted agent knows what is attached.
-	usbInitial = "initial" // a placeholder; a resumed guest may still take the port for occupied
-	usbEmpty   = "empty"   // a placeholder, and the guest has seen the unplug
+	usbEmpty = "empty" // a placeholder
 )
 
 func serialChardevID(port int) string { return fmt.Sprint("com", port+2) }
@@ -346,14 +345,6 @@ func (m *Machine) isUSBAttached(ctx context.Context, id string) (attached bool) 
 }
 
 func (m *Machine) emptyUSBPort(ctx context.Context, port int, content string) error {
-	// A loaded controller state says that the former host's device is connected. Only the removal of an attached
-	// device corrects that. The guest's debounce interval hides the stand-in.
-	if content == usbInitial && m.guard.LaunchConfig().Standby {
-		content = "standin"
-		if err := m.replaceUSB(ctx, port, usbInitial, content, qmpObject{"driver": "usb-tablet"}); err != nil {
-			return err
-		}
-	}
 	return m.replaceUSB(ctx, port, content, usbEmpty, qmpObject{"driver": "usb-host", "hostport": noHostPort})
 }
 
