@@ -113,6 +113,11 @@ func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath str
 			return fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
 		}
 	}
+	var superSpeedPorts []int
+	if m.HasHostUSB() {
+		superSpeedPorts = superSpeedUSBPorts(state)
+		state = withUSBUnplugsAtLoad(state)
+	}
 	if size := int64(m.Spec().VideoMemory()); size != 0 {
 		content, err := ReadVRAMCopy(ramPath, int64(m.Spec().RAMSize()), size)
 		if err != nil {
@@ -124,6 +129,11 @@ func (m *Machine) LoadDeviceState(ctx context.Context, state []byte, ramPath str
 	}
 	if err := qmp.LoadDeviceState(ctx, m.monitor, bytes.NewReader(state)); err != nil {
 		return fmt.Errorf("%w: %w", ErrDeviceStateLoad, err)
+	}
+	for _, port := range superSpeedPorts {
+		if err := m.disconnectSuperSpeed(ctx, port); err != nil { // the guest's memory is worth more than this port
+			m.log.Warn("cannot tell the guest that its former USB 3 device is gone", "port", port+1, "error", err)
+		}
 	}
 	return nil
 }
@@ -246,7 +256,6 @@ func (m *Machine) acceptState(ctx context.Context, state []byte) ([]byte, annex,
 	}
 	if m.HasHostUSB() {
 		state = withIdleUSBInterrupters(state)
-		state = withUSBUnplugsAtLoad(state)
 	}
 	return withWriteCacheModes(state), a, nil
 }

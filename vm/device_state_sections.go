@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"vmctl/vm/specs"
 )
@@ -14,6 +15,7 @@ const (
 	streamMagic       = 0x5145564d
 	streamVersion     = 3
 	streamHeaderSize  = 8 // magic and version, in bytes
+	streamEnd         = 0x00
 	sectionFull       = 0x04
 	sectionFooter     = 0x7e
 	sectionID         = 0x7fffffff // unused by QEMU, which counts from 0
@@ -52,11 +54,7 @@ func insertRAMSection(state []byte, block string, content []byte, fullBlock bool
 	}
 	out := make([]byte, 0, len(state)+len(content)+len(content)/videoPage*9+1024)
 	out = append(out, state[:streamHeaderSize]...)
-	out = append(out, sectionFull)
-	out = binary.BigEndian.AppendUint32(out, sectionID)
-	out = appendName(out, "ram")
-	out = binary.BigEndian.AppendUint32(out, 0) // instance ID
-	out = binary.BigEndian.AppendUint32(out, ramSectionVersion)
+	out = appendSectionHeader(out, "ram", ramSectionVersion)
 	if fullBlock {
 		out = binary.BigEndian.AppendUint64(out, uint64(len(content))|flagSizes)
 		out = appendName(out, block)
@@ -66,8 +64,7 @@ func insertRAMSection(state []byte, block string, content []byte, fullBlock bool
 		out = appendPage(out, block, uint64(off), content[off:off+videoPage])
 	}
 	out = binary.BigEndian.AppendUint64(out, flagEnd)
-	out = append(out, sectionFooter)
-	out = binary.BigEndian.AppendUint32(out, sectionID)
+	out = appendSectionFooter(out)
 	return append(out, state[streamHeaderSize:]...), nil
 }
 
@@ -88,6 +85,19 @@ func appendPage(out []byte, block string, offset uint64, data []byte) []byte {
 		return append(out, 0)
 	}
 	return append(out, data...)
+}
+
+func appendSectionHeader(out []byte, name string, version uint32) []byte {
+	out = append(out, sectionFull)
+	out = binary.BigEndian.AppendUint32(out, sectionID)
+	out = appendName(out, name)
+	out = binary.BigEndian.AppendUint32(out, 0) // instance ID
+	return binary.BigEndian.AppendUint32(out, version)
+}
+
+func appendSectionFooter(out []byte) []byte {
+	out = append(out, sectionFooter)
+	return binary.BigEndian.AppendUint32(out, sectionID)
 }
 
 func appendName(out []byte, text string) []byte {
@@ -177,4 +187,16 @@ func findSection(deviceState []byte, name string) []byte {
 	}
 	section, _, _ := bytes.Cut(deviceState[start:], append([]byte{sectionFooter}, deviceState[start-idSize:start]...))
 	return section
+}
+
+// withoutSection returns a device state without the section of the named device. It leaves its argument unchanged.
+func withoutSection(deviceState []byte, name string) []byte {
+	const frameSize = 1 + 4 // the type or the footer's mark, and the section's ID
+	section := findSection(deviceState, name)
+	start := bytes.Index(deviceState, section) - frameSize
+	end := start + frameSize + len(section) + frameSize
+	if section == nil || start < 0 || end > len(deviceState) {
+		return deviceState
+	}
+	return slices.Concat(deviceState[:start], deviceState[end:])
 }

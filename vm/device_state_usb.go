@@ -4,12 +4,22 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"vmctl/vm/specs"
 )
 
-// The end of an xHCI's section has its interrupters and then its operational registers; see vmstate_xhci in QEMU.
+// The section of a usb-host; see vmstate_usb_device in QEMU.
 const (
+	usbHostVersion   = 1
+	usbDeviceSize    = 29
+	atUSBDeviceState = 1
+)
+
+// An xHCI's section ends in its ports, slots, interrupters and operational registers; see vmstate_xhci in QEMU.
+const (
+	xhciPortsSize        = 4 * 2 * specs.USBPorts // a status for the USB 3 half and the USB 2 half of each
+	xhciSlotsSize        = 2 * 64
 	xhciInterrupters     = 16
 	xhciInterrupterSize  = 47
 	xhciOperationalSize  = 57
@@ -55,19 +65,45 @@ func pointsIntoEventRing(interrupter []byte) bool {
 	return dequeue >= ringStart && dequeue-ringStart < ringSize
 }
 
-// withUSBUnplugsAtLoad returns a copy of a device state in which every port for host USB devices is occupied, so that QEMU
-// unplugs each while it loads the state. Only an unplug separates a port from the slot of its former device, which the guest may
-// not have freed yet. QEMU aborts if a transfer for that slot reaches the port's next device.
+// withUSBUnplugsAtLoad returns a copy of QEMU's part of a device state in which every port for host USB devices is occupied, so
+// that QEMU unplugs each while it loads the state. Only an unplug separates a port from the slot of its former device, which the
+// guest may not have freed yet. QEMU aborts if a transfer for that slot reaches the port's next device.
 func withUSBUnplugsAtLoad(state []byte) []byte {
 	const usbStateAttached = 1
-	state = bytes.Clone(state)
+	sections, isWhole := bytes.CutSuffix(state, []byte{streamEnd})
+	if !isWhole || HostUSBControllerState(state) == nil {
+		return state
+	}
+
+	// The sections come last, because the APIC of a hot-plugged vCPU would overwrite the interrupt of an earlier unplug.
+	var occupied []byte
 	for port := range specs.USBPorts {
 		name := fmt.Sprintf("0000:00:%02x.0/%d/usb-host", slotHostUSB, port+1)
-		section := findSection(state, name)
-		at := 1 + len(name) + 4 + 4 + 1 // the name, the instance, the version and the address; see vmstate_usb_device in QEMU
-		if len(section) >= at+4 {
-			binary.BigEndian.PutUint32(section[at:], usbStateAttached)
+		sections = withoutSection(sections, name)
+		device := make([]byte, usbDeviceSize)
+		binary.BigEndian.PutUint32(device[atUSBDeviceState:], usbStateAttached)
+		occupied = appendSectionHeader(occupied, name, usbHostVersion)
+		occupied = append(occupied, device...)
+		occupied = appendSectionFooter(occupied)
+	}
+	return slices.Concat(sections, occupied, []byte{streamEnd})
+}
+
+// superSpeedUSBPorts returns the ports for host USB devices that have a USB 3 device in a device state.
+func superSpeedUSBPorts(state []byte) (ports []int) {
+	const connected, speedMask, superSpeed = 1, 0xf << 10, 4 << 10 // in a port's status
+	section := HostUSBControllerState(state)
+	end := len(section) - xhciOperationalSize - xhciInterrupters*xhciInterrupterSize - xhciSlotsSize
+	start := end - xhciPortsSize
+	if start < 0 {
+		return nil
+	}
+
+	for port := range specs.USBPorts { // the USB 3 halves come first
+		status := binary.BigEndian.Uint32(section[start+4*port:])
+		if status&(connected|speedMask) == connected|superSpeed {
+			ports = append(ports, port)
 		}
 	}
-	return state
+	return ports
 }

@@ -348,6 +348,21 @@ func (m *Machine) emptyUSBPort(ctx context.Context, port int, content string) er
 	return m.replaceUSB(ctx, port, content, usbEmpty, qmpObject{"driver": "usb-host", "hostport": noHostPort})
 }
 
+// disconnectSuperSpeed clears the USB 3 half of a port after a load, which unplugs only the USB 2 half. It takes the removal of
+// a USB 3 device, for which a storage device without disks stands in. The guest must not have run yet.
+func (m *Machine) disconnectSuperSpeed(ctx context.Context, port int) error {
+	const standIn = "standin"
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	if err := m.replaceUSB(ctx, port, usbEmpty, standIn, qmpObject{"driver": "usb-bot"}); err != nil {
+		return err
+	}
+
+	attach := qmpObject{"path": "/machine/peripheral/" + usbDeviceID(port, standIn), "property": "attached", "value": true}
+	err := m.monitor.Execute(ctx, "qom-set", attach, nil)
+	return errors.Join(err, m.emptyUSBPort(ctx, port, standIn))
+}
+
 // replaceUSB exchanges the QEMU device in a port. A USB unplug is synchronous and needs no help from the guest.
 func (m *Machine) replaceUSB(ctx context.Context, port int, oldContent, newContent string, device qmpObject) error {
 	if oldContent != "" {

@@ -48,6 +48,9 @@ func (m *Machine) LoadPostcopy(ctx context.Context, h Host, deviceState, vram []
 	if err != nil {
 		return nil, fmt.Errorf("read the firmware: %w", err)
 	}
+	if m.HasHostUSB() {
+		deviceState = withUSBUnplugsAtLoad(deviceState)
+	}
 	blocks, err := m.auxiliaryRAMBlocks(ctx, flash, vram, a)
 	if err != nil {
 		return nil, err
