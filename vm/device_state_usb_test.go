@@ -93,7 +93,7 @@ func TestUSBControllerInterruptsAfterAResume(t *testing.T) {
 		t.Fatalf("the controller does not wait for a handler: its dequeue pointer is %#x", saved)
 	}
 
-	// LoadDeviceState would go on to unplug the ports, whose events set the flag again.
+	// Machine.LoadDeviceState also detaches the USB devices. Their Port Status Change Events would set Event Handler Busy again.
 	m, _, state := handOver(t, p, m, r)
 	state, _, err := m.acceptState(t.Context(), state)
 	must(t, err)
