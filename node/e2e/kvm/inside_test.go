@@ -465,32 +465,6 @@ func (p *pair) checkFastPath() {
 	p.removeGuest()
 }
 
-func (p *pair) checkLimits() {
-	ctx := p.Context()
-	p.owner.ExposeCgroups = true
-	p.must(p.owner.KillAgent())
-	p.must(p.owner.StartAgent(ctx))
-	g, err := lab.StartSerialShellGuest(ctx, p.owner, "hog", lab.GuestAddr, guestFiles, "--max-cpus", "2", "--memory-max", "300M")
-	p.must(err)
-	set := func(flags ...string) {
-		_, err := p.owner.RunVmctl(ctx, append([]string{"vm", "set", "hog"}, flags...)...)
-		p.must(err)
-	}
-	set("--cpus", "2")
-	p.must(g.WaitForOutput(ctx, "echo 1 >/sys/devices/system/cpu/cpu1/online; nproc", "2"))
-	set("--cpus", "1")
-	p.must(g.WaitForOutput(ctx, "nproc; (while :; do :; done &)", "1"))
-	set("--cpu-limit", "0.3")
-	pid := p.owner.QEMUPID(ctx, g.UUID)
-	busy := lab.MeasureCPUUsage(pid, 5*time.Second)
-	if p.Logf("it takes %.3f of 0.3 processors", busy); busy > 0.33 || busy < 0.1 {
-		p.Error("that is not its limit")
-	}
-	if !lab.FileContains(fmt.Sprintf("/sys/fs/cgroup/vmctl-guest-%d/memory.max", pid), fmt.Sprint(300<<20)) || guard.JailUIDOfProcess(pid) == 0 {
-		p.Error("it has no limit of memory, or no jail")
-	}
-}
-
 // awaitCPUReports waits until both nodes have reported their CPU model. A restarted agent on a busy
 // host may need more than a minute, and until then a new guest gets a baseline CPU without the
 // Hyper-V synthetic interrupt controller (SynIC). `vm set --cpu auto` is refused during that time,
