@@ -30,7 +30,7 @@ func (s *site) checkLUKS() {
 		vgcreate locked-vg /dev/mapper/luks-thin; lvcreate --type thin-pool --size 64M --name pool locked-vg
 		mkswap /dev/mapper/luks-swap; swapon /dev/mapper/luks-swap`, s.A.StateDir())
 	s.Cleanup(func() { s.shell("umount --lazy %s || true", s.A.StateDir()) })
-	s.must(s.FormCluster(s.Context()))
+	s.must(s.FormCluster(s.Context(), "--allow-unencrypted")) // only a is encrypted
 	s.cli(s.A, "pool add thin lvmthin:locked-vg/pool")
 	s.startWriter("--disk image=" + writerImage + ",pool=thin,replica-pool=local --protection restart --allow-unencrypted")
 	report, _ := s.A.RunVmctl(s.Context(), "doctor") // other findings may fail it
