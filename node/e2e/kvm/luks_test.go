@@ -23,7 +23,7 @@ func (s *site) checkLUKS() {
 	for _, name := range []string{"state", "thin", "swap"} {
 		s.shell(`truncate --size 512M /var/tmp/luks-%[1]s
 			DM_DISABLE_UDEV=1 cryptsetup luksFormat --batch-mode --pbkdf pbkdf2 --pbkdf-force-iterations 1000 --luks2-keyslots-size 256k \
-				/var/tmp/luks-%[1]s /var/tmp/luks.key
+				--sector-size 512 /var/tmp/luks-%[1]s /var/tmp/luks.key
 			`+open, name)
 	}
 	s.shell(`mkfs.ext4 -q /dev/mapper/luks-state; mkdir -p %[1]s; mount /dev/mapper/luks-state %[1]s
