@@ -110,7 +110,7 @@ test-kvm-intel: guest ## the self-test and a Linux guest's failover under kvm_in
 .PHONY: test-storage test-storage-bookworm test-storage-trixie
 test-storage: test-storage-bookworm test-storage-trixie ## LVM, LUKS and NFS, in an emulated host
 test-storage-bookworm: guest
-	$(GOTEST) -tags long ./node/e2e/kvm -kvm.storage
+	$(GOTEST) -tags long ./node/e2e/kvm $(KVM) -kvm.storage
 test-storage-trixie: guest
 	$(GOTEST) -tags long ./node/e2e/kvm -kvm.storage -kvm.suite=trixie -kvm.steps 'by the owner'
 
