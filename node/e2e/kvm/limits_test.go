@@ -33,7 +33,8 @@ func (p *pair) checkLimits() {
 	set("--cpu-limit", "0.3")
 	pid := p.owner.QEMUPID(ctx, g.UUID)
 	busy := lab.MeasureCPUUsage(pid, 5*time.Second)
-	if p.Logf("it takes %.3f of 0.3 processors", busy); busy > 0.33 || busy < 0.1 {
+	p.Logf("it takes %.3f of 0.3 processors", busy)
+	if busy > 0.33 || busy < 0.1 {
 		p.Error("that is not its limit")
 	}
 	p.checkMemoryLimit(pid, g.UUID)
